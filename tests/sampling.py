@@ -10,9 +10,13 @@ import os
 from collections.abc import Sequence
 from typing import TypeVar
 
+import pytest
+
 T = TypeVar("T")
 
 EVERY = "KILLS" in os.environ
+
+soak_only = pytest.mark.skipif(not EVERY, reason="takes minutes: `make soak` runs it")
 
 
 def share(cases: Sequence[T], one_in: int, first: int = 0) -> Sequence[T]:

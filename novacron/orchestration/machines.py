@@ -4,7 +4,7 @@ what takes time, or has effects on disk, becomes a task."""
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import trio
@@ -86,6 +86,8 @@ class Machines:
         self._node = {"node": node_name}
         self.exposed: Callable[[Machine], str] = lambda machine: ""
         """Why no other node would start a machine now that is to survive this one."""
+        self.shared: Callable[[Machine], Awaitable[None]] = lambda _: trio.lowlevel.checkpoint()
+        """Returns once a change of such a machine survives this node too; raises VmUnavailableError."""
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
@@ -227,6 +229,7 @@ class Machines:
         await self._inventory.keep(changed)
         if "name" in changes:
             self._power.renamed(machine.id, changed.name)
+        await self.shared(changed)
         return await self.view(machine.id)
 
     def _published(self, machine: Machine, wanted: EditVm) -> tuple[object, ...]:
@@ -305,6 +308,8 @@ class Machines:
 
     async def _ended(self, running: Running, machine: Machine, wanted: str) -> None:
         changed = self._inventory.machine(machine.id).model_copy(update={"wanted": wanted})
+        if changed.on_node_loss == "restart":
+            await self.shared(await self._inventory.keep(changed))
         await running.commit(
             self._inventory.putting(changed), result={"id": changed.id, "name": changed.name}
         )

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 
 import trio
+import trio.testing
 
 from novacron.cluster.state.errors import StateAwayError, StateUnknownError
 from novacron.cluster.state.store import Delete, Entry, Listing, Put, Revision
@@ -47,7 +49,8 @@ class Line:
         await self.node.gate()
         with trio.move_on_after(within):
             await trio.sleep(self.world.random.random() ** 4 * 0.5)
-            if not self.node.cut:
+            self.node.messages -= 1
+            if self.node.messages >= 0:
                 await self.node.gate()
                 return
             await trio.sleep_forever()
@@ -84,19 +87,33 @@ class SimulatedNode:
         self.records, self.marks = {}, set()
         self.deadlines = {}
         """Of the machines whose process there is; None: none."""
-        self.cut = self.frozen = self.refuses = False
+        self.messages = math.inf
+        """How many pass its line before that is cut."""
+        self.full = self.frozen = self.refuses = False
         self.thawed = trio.Event()
         self.failover = None
         self.scope = trio.CancelScope()
         self.ahead = world.random.uniform(-1e5, 1e5)
+        self.pace = world.random.uniform(0.99, 1.01)
 
     def now(self):
-        return trio.current_time() + self.ahead
+        return trio.current_time() * self.pace + self.ahead
 
     async def gate(self):
         """Passed unless the node's process is frozen."""
         while self.frozen:
             await self.thawed.wait()
+
+    async def write(self):
+        await self.gate()
+        if self.full:
+            raise VmUnavailableError("no space left on the disk")
+
+    def let_run(self, id, deadline):
+        """The only way in which a guest begins or goes on, and so the only one to a second copy."""
+        self.deadlines[id] = deadline
+        places = self.world.where(id)
+        assert len(places) < 2, (id, places, self.world.story)
 
     def executes(self, id):
         """Whether its guest does something: the launcher stops it in time whatever the node does."""
@@ -120,7 +137,7 @@ class SimulatedNode:
             await self.failover.settled(id)
             if id in self.records and id not in self.deadlines:
                 with contextlib.suppress(VmUnavailableError):
-                    self.deadlines[id] = self.failover.deadline(id, id)
+                    self.let_run(id, self.failover.deadline(id, id))
 
     def kill(self, *, host):
         self.scope.cancel()
@@ -142,11 +159,11 @@ class SimulatedNode:
         return self.marks
 
     async def mark(self, id):
-        await self.gate()
+        await self.write()
         self.marks.add(id)
 
     async def unmark(self, id):
-        await self.gate()
+        await self.write()
         self.marks.discard(id)
 
     def busy(self, id):
@@ -161,7 +178,8 @@ class SimulatedNode:
     async def watch(self, ids, until):
         await self.gate()
         found = [id for id in ids if id in self.deadlines]
-        self.deadlines.update(dict.fromkeys(found, until))
+        for id in found:
+            self.let_run(id, until)
         return found
 
     async def ranks(self, described, lost):
@@ -170,7 +188,7 @@ class SimulatedNode:
         return {id: left.index(self.id) for id in described}
 
     async def adopt(self, id, description, lost):
-        await self.gate()
+        await self.write()
         self.records[id] = description
         self.marks.add(id)
 
@@ -180,11 +198,12 @@ class SimulatedNode:
             return
         if self.refuses:
             raise VmUnavailableError("QEMU does not start it")
-        self.deadlines[id] = self.failover.deadline(id, id)
+        self.let_run(id, self.failover.deadline(id, id))
 
     async def drop(self, id):
         await self.gate()
         self.deadlines.pop(id, None)
+        await self.write()
         self.records.pop(id, None)
         self.marks.discard(id)
 
@@ -211,30 +230,43 @@ class World:
     def where(self, id):
         return [node.id for node in self.nodes if node.executes(id)]
 
-    def check(self):
-        for id in self.machines:
-            places = self.where(id)
-            assert len(places) < 2, (id, places, self.story)
+    def play(self, story):
+        """Start the nodes, let ``story(nursery)`` befall them, and see that each machine runs in the end."""
 
-    async def watch(self):
-        while True:
-            self.check()
-            await trio.sleep(0.2)
+        async def main():
+            async with trio.open_nursery() as nursery:
+                for node in self.nodes:
+                    nursery.start_soon(node.boot)
+                await trio.sleep(10)
+                await story(nursery)
+                assert await self.all_run(within=900), self.story
+                nursery.cancel_scope.cancel()
+
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+    async def all_run(self, within):
+        with trio.move_on_after(within):
+            while not all(map(self.where, self.machines)):
+                await trio.sleep(0.1)
+            return True
+        return False
 
     def tell(self, what, node):
         self.story.append((round(trio.current_time(), 1), what, node.id))
 
     async def trouble(self, node, nursery):
         """One fault of one node, and its end."""
-        kinds = ("cut", "freeze", "kill", "host", "refuse", "leave", "edit", "task")
+        kinds = ("cut", "freeze", "kill", "host", "refuse", "full", "leave", "edit", "task")
         kind = self.random.choice(kinds)
         self.tell(kind, node)
         lasts = self.random.choice((1.0, 6.0, 11.0, 25.0))
         match kind:
             case "cut":
-                node.cut = True
+                await self.cut(node, self.random.randrange(4), lasts)
+            case "full":
+                node.full = True
                 await trio.sleep(lasts)
-                node.cut = False
+                node.full = False
             case "freeze":
                 node.frozen = True
                 await trio.sleep(lasts)
@@ -262,3 +294,12 @@ class World:
                     with contextlib.suppress(VmUnavailableError, StateAwayError, StateUnknownError):
                         await node.failover.let_go(id, id)
         self.tell(f"end of {kind}", node)
+        if self.random.random() < 0.3:
+            # While it finds out what has happened meanwhile.
+            self.tell("cut", node)
+            await self.cut(node, self.random.randrange(20), 20.0)
+
+    async def cut(self, node, after_messages, seconds):
+        node.messages = after_messages
+        await trio.sleep(seconds)
+        node.messages = math.inf

@@ -2,63 +2,90 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
-import trio.testing
 
 from novacron.orchestration.failover.core import Seen, may_try, pause, step
 from tests.orchestration.failover_world import World
+from tests.sampling import share
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", share(range(200), 40))
 def test_no_machine_runs_twice_and_each_runs_in_the_end(seed):
-    async def main():
-        world = World(seed)
-        async with trio.open_nursery() as nursery:
-            for node in world.nodes:
-                nursery.start_soon(node.boot)
-            nursery.start_soon(world.watch)
-            await trio.sleep(10)
-            for _ in range(8):
-                # Never most of them at once: that is for a person.
-                async with trio.open_nursery() as troubles:
-                    for node in world.random.sample(world.nodes, world.random.choice((1, 1, 2))):
-                        troubles.start_soon(world.trouble, node, nursery)
-                await trio.sleep(world.random.choice((0.0, 3.0, 20.0)))
-            with trio.move_on_after(900):
-                while not all(len(world.where(id)) == 1 for id in world.machines):
-                    await trio.sleep(1)
-            places = {id: world.where(id) for id in world.machines}
-            assert all(len(found) == 1 for found in places.values()), (places, world.story)
-            nursery.cancel_scope.cancel()
+    world = World(seed)
 
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    @world.play
+    async def story(nursery):
+        for _ in range(8):
+            # Never most of them at once: that is for a person.
+            async with trio.open_nursery() as troubles:
+                for node in world.random.sample(world.nodes, world.random.choice((1, 1, 2))):
+                    troubles.start_soon(world.trouble, node, nursery)
+            await trio.sleep(world.random.choice((0.0, 3.0, 20.0)))
+
+    print("faults:", *(what for _, what, _ in world.story if not what.startswith("end")))
+
+
+@pytest.mark.parametrize("orderly", [True, False])
+def test_a_node_may_be_cut_off_at_any_point_of_its_return(orderly):
+    async def story(world, messages, nursery):
+        first = world.nodes[0]
+        if orderly:
+            await first.failover.leave()
+        first.kill(host=False)
+        await trio.sleep(16)
+        nursery.start_soon(first.boot)
+        await world.cut(first, messages, 20)
+
+    for messages in range(6, 18):
+        world = World(messages, nodes=3, machines=1)
+        world.play(partial(story, world, messages))
+
+
+def test_a_node_that_was_back_from_an_orderly_stop_is_not_waited_for_again():
+    world = World(0, nodes=3, machines=1)
+    first = world.nodes[0]
+
+    @world.play
+    async def story(nursery):
+        await first.failover.leave()
+        first.kill(host=False)
+        nursery.start_soon(first.boot)
+        await trio.sleep(6)
+        first.kill(host=True)
+        assert await world.all_run(within=20)
+
+
+def test_a_node_with_a_full_disk_leaves_a_machine_to_the_next():
+    world = World(0, machines=1)
+
+    @world.play
+    async def story(nursery):
+        world.nodes[1].full = True
+        world.nodes[0].kill(host=True)
+        assert await world.all_run(within=30)
 
 
 def test_a_node_that_is_back_learns_of_a_machine_that_was_taken_and_let_go_of_since():
-    async def main():
-        world = World(0, machines=1)
-        first, second, *_ = world.nodes
-        async with trio.open_nursery() as nursery:
-            for node in world.nodes:
-                nursery.start_soon(node.boot)
-            nursery.start_soon(world.watch)
-            await trio.sleep(10)
-            first.kill(host=True)
-            await trio.sleep(30)
-            assert world.where("vm-0") == [second.id]
-            # From now on no other node may have it, and no record says whose it is.
-            world.waits.add("vm-0")
-            second.failover.changed()
-            await trio.sleep(5)
-            assert not second.marks
-            nursery.start_soon(first.boot)
-            await trio.sleep(30)
-            assert world.where("vm-0") == [second.id]
-            assert not first.records
-            nursery.cancel_scope.cancel()
+    world = World(0, machines=1)
+    first, second, *_ = world.nodes
 
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    @world.play
+    async def story(nursery):
+        first.kill(host=True)
+        await trio.sleep(30)
+        assert world.where("vm-0") == [second.id]
+        # From now on no other node may have it, and no record says whose it is.
+        world.waits.add("vm-0")
+        second.failover.changed()
+        await trio.sleep(5)
+        assert not second.marks
+        nursery.start_soon(first.boot)
+        await trio.sleep(30)
+        assert world.where("vm-0") == [second.id]
+        assert not first.records
 
 
 @pytest.mark.parametrize(

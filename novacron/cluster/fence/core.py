@@ -68,6 +68,10 @@ class Standstill:
         to make sure of that. *term*: what its last heartbeat is good for."""
         return self.seconds(now) >= term + LATE
 
+    def due(self, term: float) -> float:
+        """From when on a look can make it so."""
+        return self._since + term + LATE
+
     def quiet(self, now: float) -> bool:
         """Whether a heartbeat is missing: those that fail together do not fall silent at one moment."""
         return self.seconds(now) > GAP

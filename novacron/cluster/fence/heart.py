@@ -7,10 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-import trio
-
 from novacron.cluster.fence.core import EVERY, TERM, Standstill, Term, lost
-from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStore
 
 logger = logging.getLogger("novacron.fence")
@@ -48,14 +45,13 @@ class Heart:
         self._now = now
         self._count = 0
         self._last: Revision | None = None
+        self._inherited = TERM
+        """The term that an earlier run has left to the watchdog. Others have to wait as long, until that has a
+        new deadline: this node may be cut off between its heartbeat and telling it."""
 
-    async def run(self) -> None:
-        while True:
-            try:
-                await self.beat()
-            except StateError as exc:
-                logger.warning("no heartbeat: %s", exc)
-            await trio.sleep(EVERY)
+    def watchdog_told(self) -> None:
+        """All that this node owns stops at the end of :attr:`term`."""
+        self._inherited = TERM
 
     async def beat(self, term: float = TERM) -> None:
         """Raise the counter once, for *term* seconds. Raises StateError: it is not known whether it was."""
@@ -68,12 +64,14 @@ class Heart:
             self.term.end()
             self._fenced()
         self._last = None if entry is None else entry.revision
+        self._inherited = TERM if entry is None else _term(entry.value)
         await self._raise(term)
 
     async def _raise(self, term: float) -> bool:
         asked_at = self._now()
         self._count += 1
-        value = str(self._count) if term == TERM else f"{self._count} {term:g}"
+        said = max(term, self._inherited)
+        value = str(self._count) if said == TERM else f"{self._count} {said:g}"
         changes = [Put(self._key, value.encode())]
         revision = await self._store.commit([Expect(self._key, self._last)], changes, within=EVERY)
         if revision is None:
@@ -93,15 +91,6 @@ class Lookout:
         self._seen: dict[str, Standstill] = {}
         self._beats: dict[str, Entry] = {}
 
-    async def run(self) -> None:
-        while True:
-            try:
-                await self.look()
-            except StateError as exc:
-                # A gap: what was counted so far does not count.
-                logger.debug("heartbeats are not seen: %s", exc)
-            await trio.sleep(LOOK_EVERY)
-
     async def look(self) -> None:
         """Raises StateError: nothing was seen."""
         listing = await self._store.list(BEATS, within=EVERY)
@@ -110,6 +99,12 @@ class Lookout:
         self._seen = {key: self._seen.get(key, Standstill()) for key in self._beats}
         for key, entry in self._beats.items():
             self._seen[key].saw(now, entry.revision)
+
+    def pause(self) -> float:
+        """Seconds until the next look: less than usual where a node would be lost before that."""
+        now = self._now()
+        due = (seen.due(_term(self._beats[key].value)) - now for key, seen in self._seen.items())
+        return min([LOOK_EVERY, *(seconds for seconds in due if seconds > 0)])
 
     def lost(self) -> frozenset[str]:
         """Ids of the nodes that can be fenced without a person's word."""
@@ -140,7 +135,7 @@ class Lookout:
 
     async def fence(self, node: str, *, sure: bool = False) -> Revision | None:
         """Keep *node*, which is :meth:`lost`, from renewing its term; the revision that says so, for
-        :meth:`~novacron.cluster.fence.owners.Owners.take`. None: it lives, or somebody else was faster.
+        :meth:`~novacron.cluster.fence.owners.Owners.take`. None: it lives.
 
         Args:
           sure: Whether a person has said that it is off: then it may be :meth:`doubtful` too.
@@ -151,7 +146,11 @@ class Lookout:
             return None
         if entry.value == FENCED:
             return entry.revision
-        return await self._store.commit([Expect(key, entry.revision)], [Put(key, FENCED)])
+        await self._store.commit([Expect(key, entry.revision)], [Put(key, FENCED)])
+        # All come to this in the same second, and anybody's fence will do.
+        await self.look()
+        entry = self._beats.get(key)
+        return entry.revision if entry is not None and entry.value == FENCED else None
 
 
 def _term(value: bytes) -> float:

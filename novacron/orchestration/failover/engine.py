@@ -13,8 +13,8 @@ from typing import Final, Protocol, TypeVar
 
 import trio
 
-from novacron.cluster.fence.core import AWAY, EVERY
-from novacron.cluster.fence.heart import LOOK_EVERY, Heart, Lookout, boot_time
+from novacron.cluster.fence.core import AWAY, EVERY, TERM
+from novacron.cluster.fence.heart import Heart, Lookout, boot_time
 from novacron.cluster.fence.owners import NOBODY, Owner, Owners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
@@ -139,6 +139,7 @@ class Failover:
         """Whoever tells the launcher: what is told last counts."""
         self._settled = trio.Event()
         self._wanted = trio.Event()
+        self._tended = trio.lowlevel.ParkingLot()
         self._surveyed = float("-inf")
         self._nursery: trio.Nursery | None = None
 
@@ -184,6 +185,27 @@ class Failover:
         while id in self._hosted.marked() and not (self.holds() and id in self._owned):
             await self._settled.wait()
 
+    async def shared(self, id: str, name: str) -> None:
+        """Return once a node that takes the machine would have it as it is now.
+
+        Raises VmUnavailableError: nobody has confirmed that.
+        """
+
+        def pending() -> bool:
+            told = self._described.get(id, b"")
+            return id in self._hosted.marked() and told != self._hosted.description(id)
+
+        self.changed()
+        with trio.move_on_after(TERM):
+            while pending():
+                await self._tended.park()
+            return
+        raise VmUnavailableError(
+            f"{name} is changed on this node alone, and another that takes it over has it as it was",
+            why="this node does not reach the state that the cluster shares",
+            remedy=f"when `novacron cluster status` names a leader again, see `novacron vm show {name}`",
+        )
+
     async def beat(self) -> None:
         """Renew the term. Raises StateError: nobody has confirmed that."""
         async with self._pulse:
@@ -194,6 +216,7 @@ class Failover:
             async with self._turn:
                 await self._confirm()
         await self._watch()
+        self._heart.watchdog_told()
         self._tell_away(away=False)
         self._settled.set()
         self._settled = trio.Event()
@@ -211,20 +234,26 @@ class Failover:
         """See what is this node's. Behind a heartbeat nobody takes any of it."""
         taken = await self._store.list(f"{TAKEN}{self._node}/")
         await self._survey()
+        failures: list[NovaCronError] = []
         async with trio.open_nursery() as nursery:
             for entry in taken.entries:
-                nursery.start_soon(self._lose, entry.key)
+                nursery.start_soon(self._lose, entry.key, failures)
+        if failures:
+            raise failures[0]
         for id in set(self._hosted.marked()) - self._owned.keys() - self._others.keys():
             # It was cut off between the mark and what it was made for.
             await self._unwatch(id)
             await self._hosted.unmark(id)
         self._doubt = False
 
-    async def _lose(self, key: str) -> None:
+    async def _lose(self, key: str, failures: list[NovaCronError]) -> None:
         id = key.rpartition("/")[2]
-        if id in self._hosted.marked() and id not in self._owned:
-            await self._hosted.drop(id)
-        await self._store.delete(key)
+        try:
+            if id in self._hosted.marked() and id not in self._owned:
+                await self._hosted.drop(id)
+            await self._store.delete(key)
+        except NovaCronError as exc:
+            failures.append(exc)
 
     async def _survey(self) -> None:
         found = await self._owners.all()
@@ -268,6 +297,7 @@ class Failover:
             self._wanted = trio.Event()
             if self.holds():
                 await self.tend()
+                self._tended.unpark_all()
             with trio.move_on_after(EVERY):
                 await self._wanted.wait()
                 # Changes come in bursts.
@@ -342,6 +372,8 @@ class Failover:
     async def _describe(self, id: str, described: bytes) -> None:
         async with self._turn:
             token = self._owned.get(id)
+            # Without an answer it may be either.
+            self._described.pop(id, None)
             description = Put(DESCRIPTION + id, described)
             if token is not None and await self._surely(
                 partial(self._owners.note, id, token, description)
@@ -387,9 +419,9 @@ class Failover:
     async def _find_again(self, id: str) -> None:
         """One that was taken before this node ended, or that its records have lost."""
         entry = await self._store.get(DESCRIPTION + id)
-        if entry is not None and id in self._owned and id not in self._hosted.ids():
-            await self._hosted.adopt(id, entry.value, "")
-            self._start(id)
+        async with self._turn:
+            if entry is not None and id in self._owned and id not in self._hosted.ids():
+                await self._adopt(id, entry.value, "")
 
     # --- Machines of others --------------------------------------------------------------------------
 
@@ -401,7 +433,7 @@ class Failover:
                 except NovaCronError as exc:
                     # A gap: what was counted so far does not count.
                     log.debug("other nodes are not seen: %s", exc)
-            await trio.sleep(LOOK_EVERY)
+            await trio.sleep(self.lookout.pause())
 
     async def rescue(self) -> None:
         """Look at the other nodes, and take what is for this one to run."""
@@ -459,29 +491,37 @@ class Failover:
                 return
             self._owned[id], self._described[id] = token, described
             self._others.pop(id, None)
-            await self._hosted.adopt(id, described, owner.node)
-        self._start(id)
+            await self._adopt(id, described, owner.node)
 
-    def _start(self, id: str) -> None:
+    async def _adopt(self, id: str, described: bytes, lost: str) -> None:
         assert self._nursery is not None
-        self._nursery.start_soon(self._run, id)
+        try:
+            await self._hosted.adopt(id, described, lost)
+        except NovaCronError as exc:
+            await self._give_up(id, exc)
+        else:
+            self._nursery.start_soon(self._run, id)
 
     async def _run(self, id: str) -> None:
-        """It is saved once it runs, and not before: where it does not, another node has its turn."""
+        """It is saved once it runs, and not before."""
         try:
             await self._hosted.run(id)
             self._failed.pop(id, None)
-            return
         except NovaCronError as exc:
-            failures = self._failed.get(id, (0, 0.0))[0] + 1
-            self._failed[id] = failures, self._now() + pause(failures)
-            self._refuse(id, str(exc))
-        async with self._turn:
-            token = self._owned.pop(id, None)
-            if token is None:
-                return
-            await self._hosted.drop(id)
-            try:
-                await self._surely(partial(self._owners.hand_over, id, token, NOBODY))
-            except StateError as exc:
-                log.warning("no other node was told of a machine that does not run here: %s", exc)
+            async with self._turn:
+                await self._give_up(id, exc)
+
+    async def _give_up(self, id: str, why: NovaCronError) -> None:
+        """Leave a machine that does not run here to the next node."""
+        failures = self._failed.get(id, (0, 0.0))[0] + 1
+        self._failed[id] = failures, self._now() + pause(failures)
+        self._refuse(id, str(why))
+        token = self._owned.pop(id, None)
+        if token is None:
+            return
+        try:
+            if id in self._hosted.ids():
+                await self._hosted.drop(id)
+            await self._surely(partial(self._owners.hand_over, id, token, NOBODY))
+        except NovaCronError as exc:
+            log.warning("no other node was told of a machine that does not run here: %s", exc)

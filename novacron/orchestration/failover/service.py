@@ -57,6 +57,7 @@ class FailoverService:
         self._parts.tasks.before = self._before
         self._parts.agent.settled = self._settled
         self._parts.machines.exposed = self.exposed
+        self._parts.machines.shared = self._shared
 
     async def run(self) -> None:
         if self._state is None:
@@ -99,6 +100,15 @@ class FailoverService:
             await self._begun.wait()
             assert self._engine is not None
             await self._engine.settled(id)
+
+    async def _shared(self, machine: Machine) -> None:
+        if machine.id in self._hosted.marked():
+            with trio.move_on_after(PATIENCE):
+                await self._begun.wait()
+            if self._engine is None:
+                self._deadline(machine.id, machine.name)
+            else:
+                await self._engine.shared(machine.id, machine.name)
 
     async def _before(self, task: Task) -> None:
         """What changes a machine has it for itself: another node would start it from half of the change."""

@@ -205,4 +205,7 @@ def loss(seats: Sequence[Seat], names: dict[str, str], others: int) -> str:
     if spare == 0:
         return "any voter that is lost now stops all decisions until one is back"
     which = "one voter" if spare == 1 else f"{spare} voters"
-    return f"{which} may be lost, and decisions go on; any other node too"
+    text = f"{which} may be lost, and decisions go on; any other node too"
+    if len(seats) == 3 and others >= 2:
+        text += ". To bear the loss of any two, set dwcp.ass.voters to 5 on all nodes"
+    return text

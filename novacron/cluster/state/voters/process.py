@@ -194,9 +194,11 @@ class Voter:
 
     def trim_log(self) -> None:
         """Keep its log from growing for ever. Blocks."""
-        with contextlib.suppress(FileNotFoundError):
+        with contextlib.suppress(OSError):
             if self._log.stat().st_size > LOG_BYTES:
-                shutil.copyfile(self._log, self._log.with_suffix(".old"))
+                # A full disk has no room for the copy.
+                with contextlib.suppress(OSError):
+                    shutil.copyfile(self._log, self._log.with_suffix(".old"))
                 # It appends: what it says from now on begins the file.
                 os.truncate(self._log, 0)
 
