@@ -86,7 +86,7 @@ class Machines:
         self._node = {"node": node_name}
         self.exposed: Callable[[Machine], str] = lambda machine: ""
         """Why no other node would start a machine now that is to survive this one."""
-        self.shared: Callable[[Machine], Awaitable[None]] = lambda _: trio.lowlevel.checkpoint()
+        self.shared: Callable[[Machine], Awaitable[None]] = _at_once
         """Returns once a change of such a machine survives this node too; raises VmUnavailableError."""
         self._inventory = inventory
         self._pools = pools
@@ -400,3 +400,7 @@ def _tail(path: Path, count: int) -> str:
         return ""
     except OSError as exc:
         raise VmUnavailableError("cannot read the console's log", why=exc.strerror or "") from exc
+
+
+async def _at_once(machine: Machine) -> None:
+    """Where no other node takes any."""

@@ -18,6 +18,8 @@ from tests.integration.two_nodes import SECTIONS
 class Machine:
     """A data directory, ports that stay, and the node while it runs."""
 
+    address = "127.0.0.1"
+
     def __init__(self, root: Path, name: str, **settings: str) -> None:
         self.data = root / name
         self.ports = {section: free_port() for section in SECTIONS}
@@ -26,11 +28,11 @@ class Machine:
 
     @property
     def peer(self) -> str:
-        return f"127.0.0.1:{self.ports['network']}"
+        return f"{self.address}:{self.ports['network']}"
 
     @property
     def rest(self) -> str:
-        return f"127.0.0.1:{self.ports['api']}"
+        return f"{self.address}:{self.ports['api']}"
 
     @property
     def id(self) -> str:

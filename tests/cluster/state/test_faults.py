@@ -17,8 +17,12 @@ from novacron.cluster.state.store import Change, StateStore, Watch
 from tests.cluster.state.linearizability import Call, is_linearizable
 from tests.cluster.state.stores import etcd_store
 from tests.cluster.state.workload import Workload
+from tests.sampling import EVERY
 
-FAULTS = int(os.environ.get("KILLS", "3"))
+FAULTS = 3 * int(os.environ.get("KILLS", "1"))
+"""Two in three are kills."""
+ANSWERS = 700 if EVERY else 30
+"""Between two faults."""
 CLIENTS = 6
 
 
@@ -28,6 +32,7 @@ async def clients(etcd: EtcdCluster, count: int) -> AsyncIterator[list[StateStor
         yield [await stack.enter_async_context(etcd_store(etcd)) for _ in range(count)]
 
 
+@pytest.mark.timeout(1200 + 30 * FAULTS)
 async def test_no_answer_is_wrong_while_members_are_killed_and_paused() -> None:
     seed = random.SystemRandom().randrange(10**6)
     chance = random.Random(seed)
@@ -41,7 +46,7 @@ async def test_no_answer_is_wrong_while_members_are_killed_and_paused() -> None:
                 if chance.random() < 0.7
                 else chance.choice(etcd.members)
             )
-            if number % 2:
+            if number % 3 == 1:
                 member.pause()
                 await trio.sleep(chance.uniform(1.2, 2.5))
                 member.resume()
@@ -50,7 +55,7 @@ async def test_no_answer_is_wrong_while_members_are_killed_and_paused() -> None:
                 await trio.sleep(chance.uniform(0.2, 1.0))
                 member.start()
             before = work.answered
-            while work.answered < before + 30:
+            while work.answered < before + ANSWERS:
                 await trio.sleep(0.01)
         over.set()
 
@@ -58,7 +63,7 @@ async def test_no_answer_is_wrong_while_members_are_killed_and_paused() -> None:
         async with clients(etcd, CLIENTS) as stores, trio.open_nursery() as nursery:
             nursery.start_soon(harm, etcd)
             await work.run(stores, over.is_set)
-    print(f"seed {seed}: {work.answered} answers")
+    print(f"seed {seed}: {work.answered} answers, {len(work.made)} changes, {FAULTS} faults")
     work.check()
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import itertools
-import math
 import random
+from collections import defaultdict
 from collections.abc import Callable
 
 import trio
@@ -14,16 +14,19 @@ from novacron.cluster.state.store import Change, Expect, Put, Revision, StateSto
 from tests.cluster.state.linearizability import Call, is_linearizable
 
 KEYS = 4
+TURN = 1000
+"""Answers after which a new key replaces the oldest: the time to check one grows faster than its history."""
 
 
 class Workload:
     def __init__(self, at: str, seed: int) -> None:
         self.at = at
         self.random = random.Random(seed)
-        self.calls: dict[str, list[Call]] = {f"{at}{number}": [] for number in range(KEYS)}
+        self.calls: dict[str, list[Call]] = defaultdict(list)
         self.made: dict[tuple[Revision, str], str] = {}
         """Every change that was confirmed, and its value."""
         self.seen: list[Change] = []
+        self.answered = 0
         self._values = itertools.count(1)
 
     async def run(self, stores: list[StateStore], until: Callable[[], bool]) -> None:
@@ -39,21 +42,25 @@ class Workload:
                 while not self.seen or self.seen[-1].revision < last:
                     await trio.sleep(0.01)
             watching.cancel_scope.cancel()
+        for key in self.calls:
+            await self._read(stores[0], key, within=60.0)
 
     async def _client(self, store: StateStore, until: Callable[[], bool]) -> None:
         while not until():
-            key = self.random.choice(list(self.calls))
+            key = f"{self.at}{self.answered // TURN + self.random.randrange(KEYS)}"
             kind = self.random.choice(("read", "write", "swap"))
             try:
                 await getattr(self, f"_{kind}")(store, key)
+                self.answered += 1
             except (StateAwayError, StateUnknownError):
                 # What was begun stands there without an end.
                 continue
 
-    async def _read(self, store: StateStore, key: str) -> None:
+    async def _read(self, store: StateStore, key: str, within: float = 3.0) -> None:
         call = Call("read", trio.current_time())
+        entry = await store.get(key, within=within)
+        # One without an answer says nothing.
         self.calls[key].append(call)
-        entry = await store.get(key, within=3.0)
         call.found = None if entry is None else entry.value
         call.end = trio.current_time()
 
@@ -97,7 +104,3 @@ class Workload:
         }
         assert len(told) == len(self.seen)
         assert {place: told.get(place) for place in self.made} == self.made
-
-    @property
-    def answered(self) -> int:
-        return sum(not math.isinf(c.end) for calls in self.calls.values() for c in calls)

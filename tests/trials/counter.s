@@ -1,0 +1,50 @@
+# A guest in one boot sector. It reads a number from the second sector of its disk and counts on: each number is
+# written there, and printed on the serial console once the disk has confirmed it.
+        .code16
+        .set    NUMBER, 0x8000
+        .set    READ, 0x0201
+        .set    WRITE, 0x0301
+
+        xor     %ax, %ax
+        mov     %ax, %ds
+        mov     %ax, %es
+        mov     %ax, %ss
+        mov     $0x7000, %sp
+        mov     $READ, %ax
+        call    disk
+count:  incl    NUMBER
+        mov     $WRITE, %ax
+        call    disk
+
+        mov     $0x3f8, %dx             # "#", ten octal digits, a new line
+        mov     $35, %al
+        out     %al, %dx
+        mov     NUMBER, %ebx
+        rol     $2, %ebx
+        mov     $10, %cx
+digit:  rol     $3, %ebx
+        mov     %bl, %al
+        and     $7, %al
+        add     $48, %al
+        out     %al, %dx
+        loop    digit
+        mov     $10, %al
+        out     %al, %dx
+
+        sti
+        mov     $4, %cx                 # ticks of 55 ms
+rest:   hlt
+        loop    rest
+        jmp     count
+
+disk:   mov     $NUMBER, %bx
+        mov     $2, %cx
+        mov     $0x80, %dx
+        int     $0x13
+        jc      failed
+        ret
+failed: hlt
+        jmp     failed
+
+        .org    510
+        .word   0xaa55

@@ -1,0 +1,208 @@
+"""Hosts around a router, with a pool that all of them mount, and what can befall them."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import tempfile
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from bench.lab.netns import Lab, Namespace, run
+from novacron.data_directory import DataDirectory
+from tests.integration.joining_nodes import Machine
+from tests.integration.node_process import ANY_HOST, NodeProcess
+from tests.trials.counters import Counters, build_image
+from tests.vm.launching import end_processes
+
+PATIENCE = 240.0
+SHOWN = ("time", "message", "vm", "peer")
+
+
+class Host(Machine):
+    """A node with a network, a disk and clocks of its own."""
+
+    def __init__(self, lab: Lab, router: Namespace, root: Path, number: int, **settings: str):
+        self.name = f"node-{'abcde'[number]}"
+        self.number = number
+        self.namespace = lab.namespace("host")
+        cable = lab.veth(router, self.namespace)
+        self.namespace.configure(f"route add default via {cable.address_a}")
+        self.address = cable.address_b
+        self.release: Path | None = None
+        """The checkout that it runs, where that is not this one."""
+        listens = dict.fromkeys(("api.listen_address", "network.listen_address"), self.address)
+        super().__init__(root, self.name, **{"system.name": self.name}, **listens, **settings)
+
+    def boot(self) -> None:
+        """Start the node, and do not wait for it."""
+        days = str(self.number * 86400)
+        how: dict[str, Any] = {"module": ("tests.trials.skewed_node", str(self.number * 40))}
+        if self.release is not None:
+            how = {"repository": self.release}
+        clocks = ["unshare", "--time", "--boottime", days, "--monotonic", days]
+        wrapper = ("nsenter", f"--net={self.namespace.path}", *clocks)
+        options = (*ANY_HOST, *self._options())
+        self.process = NodeProcess(self.data, *options, ports=(), wrapper=wrapper, **how)
+
+    def run(self, *arguments: str, fails: int = 0) -> str:
+        if self.release is not None:
+            return self.namespace.run(["env", "-C", str(self.release), *self.command(*arguments)])
+        with self.namespace.entered():
+            return super().run(*arguments, fails=fails)
+
+    def ask(self, path: str) -> Any:
+        with self.namespace.entered():
+            return super().ask(path)
+
+    def machines(self) -> dict[str, Any]:
+        return {vm["name"]: vm for vm in self.ask("vms")["vms"]}
+
+    def signal(self, number: signal.Signals, *programs: str) -> None:
+        """To those of its processes whose names begin so."""
+        for pid in run(["ip", "netns", "pids", self.namespace.name]).split():
+            with suppress(ProcessLookupError, FileNotFoundError):
+                if Path(f"/proc/{pid}/comm").read_text().startswith(programs):
+                    os.kill(int(pid), number)
+
+    def power_off(self) -> None:
+        self.signal(signal.SIGKILL, "")
+        self.kill()
+        end_processes(DataDirectory(self.data))
+
+    @contextmanager
+    def disk_full(self) -> Iterator[None]:
+        disk = os.statvfs(self.data)
+        used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize
+        run(["mount", "-o", f"remount,size={used + 2**22}", str(self.data)])
+        with suppress(OSError):
+            (self.data / "filler").write_bytes(bytes(2**23))
+        yield
+        run(["mount", "-o", "remount,size=4g", str(self.data)])
+
+
+class Site:
+    def __init__(self, stack: ExitStack, count: int, **settings: str) -> None:
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-site-")))
+        # QEMU runs as another user.
+        root.chmod(0o755)
+        (root / "team").mkdir()
+        self.image = build_image(root)
+        self.counters = Counters(root)
+        stack.callback(self.counters.close)
+        lab = stack.enter_context(Lab())
+        self._router = lab.namespace("router")
+        self._router.sysctl({"net.ipv4.ip_forward": 1})
+        settings |= {
+            "vm.pools": json.dumps({"team": str(root / "team")}),
+            "vm.shared_pools": '["team"]',
+            "vm.reserved_disk_bytes": "0",
+        }
+        self.hosts = [Host(lab, self._router, root, number, **settings) for number in range(count)]
+        for host in self.hosts:
+            host.data.mkdir()
+            run(["mount", "-t", "tmpfs", "-o", "size=4g,mode=700", "tmpfs", str(host.data)])
+            stack.callback(run, ["umount", "--lazy", str(host.data)])
+            stack.callback(host.power_off)
+        self.machines: dict[str, str] = {}
+        """Ids by name."""
+
+    def form(self) -> None:
+        """The first makes the authority, and the others join it by token."""
+        first, *others = self.hosts
+        boot([first])
+        for host in others:
+            host.join(first)
+            host.settings["network.seeds"] = json.dumps([first.peer])
+        boot(others)
+
+    def create(self, at: Host, name: str, *options: str) -> None:
+        at.run("vm", "create", name, "--image", "counter", "--memory", "64M", *options)
+        self.machines[name] = at.json("vm", "show", name)["id"]
+
+    @contextmanager
+    def cut(self, ways: Iterable[tuple[Host, Host]]) -> Iterator[None]:
+        """What the first of each pair sends to the second vanishes."""
+        rules = [f"from {one.address} to {other.address} blackhole" for one, other in ways]
+        self._router.configure(*(f"rule add {rule}" for rule in rules))
+        yield
+        self._router.configure(*(f"rule delete {rule}" for rule in rules))
+
+    def without(self, hosts: Collection[Host]) -> list[Host]:
+        return [host for host in self.hosts if host not in hosts]
+
+    def until(self, condition: Callable[[], object], what: str, every: float = 0.5) -> None:
+        give_up = time.monotonic() + PATIENCE
+        while not condition():
+            self.counters.latest()
+            assert time.monotonic() < give_up, f"waited in vain for {what}"
+            time.sleep(every)
+
+    def places(self) -> dict[str, Host]:
+        """Where each machine has counted last."""
+        latest, hosts = self.counters.latest(), {host.name: host for host in self.hosts}
+        return {name: hosts[latest[id][1]] for name, id in self.machines.items()}
+
+    def until_counting(self, hosts: Collection[Host]) -> None:
+        """Wait until every machine counts on, on one of *hosts*."""
+        before, names = self.counters.latest(), [host.name for host in hosts]
+
+        def count() -> bool:
+            now = self.counters.latest()
+            return all(
+                now.get(id) != before.get(id) and now[id][1] in names
+                for id in self.machines.values()
+            )
+
+        self.until(count, f"all machines to run on {names}", every=0.2)
+
+    def until_voting(self, count: int) -> None:
+        def knows(host: Host) -> bool:
+            rows = host.ask("cluster")["voters"]
+            return [(row["role"], row["state"]) for row in rows] == [("voter", "serves")] * count
+
+        self.until(lambda: all(map(knows, self.hosts)), f"{count} voters", every=1.0)
+
+    def until_whole(self) -> None:
+        """Wait until each machine is on record once, runs, and would survive its node if it is to."""
+
+        def whole() -> bool:
+            found = [(name, host) for host in self.hosts for name in host.machines()]
+            views = (host.ask(f"vms/{name}") for name, host in found)
+            return sorted(name for name, _ in found) == sorted(self.machines) and all(
+                vm["state"] == "running" and not vm.get("exposed") for vm in views
+            )
+
+        self.until(whole, "one record of each machine", every=1.0)
+        self.until_counting(self.hosts)
+
+    def log(self) -> list[str]:
+        """What the nodes have warned of since they were started."""
+        return [
+            " ".join([host.name, *(str(record.get(key, "")) for key in SHOWN)])
+            for host in self.hosts
+            if host.process is not None
+            for record in host.process.log()
+            if record["level"].lower() != "info"
+        ]
+
+
+def boot(hosts: Collection[Host]) -> None:
+    for host in hosts:
+        host.boot()
+    for host in hosts:
+        host.process.wait_ready()
+
+
+@contextmanager
+def open_site(count: int, **settings: str) -> Iterator[Site]:
+    with ExitStack() as stack:
+        site = Site(stack, count, **settings)
+        try:
+            yield site
+        finally:
+            print(*site.log(), sep="\n")

@@ -1,0 +1,14 @@
+"""``python -m tests.trials.skewed_node SECONDS …``: a node whose time of day is wrong by so much.
+
+A time namespace shifts all clocks but that one, and libfaketime breaks Python's ``time.sleep``.
+"""
+
+import runpy
+import sys
+import time
+
+if __name__ == "__main__":
+    ahead, true_ns = int(sys.argv.pop(1)), time.time_ns
+    time.time_ns = lambda: true_ns() + ahead * 10**9
+    time.time = lambda: time.time_ns() / 1e9
+    runpy.run_module("novacron.boot", run_name="__main__")

@@ -1,0 +1,137 @@
+"""Five nodes, whose clocks are days apart, lose any two of them and no machine. Most of the time is waiting."""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from tests.lab.privilege import needs_lab
+from tests.sampling import soak_only
+from tests.trials.counters import Counters
+from tests.trials.faults import FAULTS, mute, pause, power_cut, split
+from tests.trials.site import Host, Site, open_site
+
+pytestmark = needs_lab
+
+SURVIVES = ("--pool", "team", "--on-node-loss", "restart")
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    """With a machine on each node."""
+    with open_site(5, **{"dwcp.ass.voters": "5", "orchestration.fill_to": "0"}) as site:
+        site.form()
+        site.hosts[0].run("image", "import", str(site.image), "--kind", "disk", "--pool", "team")
+        site.until_voting(5)
+        for number, host in enumerate(reversed(site.hosts)):
+            site.create(host, f"vm-{number}", *SURVIVES)
+        site.until_whole()
+        yield site
+
+
+def leader(site: Site) -> Host:
+    site.until(lambda: site.hosts[0].ask("cluster")["leader"], "a leader")
+    name = site.hosts[0].ask("cluster")["leader"]
+    return next((host for host in site.hosts if host.name == name), site.hosts[0])
+
+
+def busiest(site: Site, *, but: Host | None = None) -> Host:
+    return max(site.without([but]), key=list(site.places().values()).count)
+
+
+def test_machines_outlive_two_dead_nodes_and_a_split(site: Site) -> None:
+    assert len(set(site.places().values())) >= 4
+
+    # The first is the others' only seed, holds the authority, and mostly leads.
+    dead = [site.hosts[0], busiest(site, but=site.hosts[0])]
+    lost = {name: host for name, host in site.places().items() if host in dead}
+    with power_cut(site, dead):
+        site.until_counting(site.without(dead))
+        for name, host in lost.items():
+            assert site.without(dead)[0].json("vm", "show", name)["taken_from"] == host.name
+    site.until_whole()
+    site.until_voting(5)
+
+    # One is cut off, and another one hears the rest and is not heard.
+    alone = busiest(site)
+    unheard = leader(site)
+    if unheard is alone:
+        unheard = busiest(site, but=alone)
+    rest = site.without([alone, unheard])
+    name = next(iter(alone.machines()))
+    alone.run("vm", "edit", name, "--autostart", "always")
+    with split(site, [alone]), mute(site, [unheard]):
+        assert "shares" in alone.run("vm", "edit", name, "--restart", "always", fails=1)
+        site.until_counting(rest)
+        assert alone.machines()[name]["state"] == "paused"
+        site.create(rest[0], "late", *SURVIVES)
+    site.until_whole()
+    assert site.places()[name].ask(f"vms/{name}")["autostart"] == "always"
+
+
+@soak_only
+def test_without_a_majority_machines_stand_still_and_go_on_where_they_are(site: Site) -> None:
+    before = site.places()
+    left = busiest(site)
+    with pause(site, site.without([left])[:3]):
+        site.until(lambda: {vm["state"] for vm in left.machines().values()} == {"paused"}, "a halt")
+        time.sleep(10)
+    site.until_whole()
+    assert site.places() == before
+
+
+@soak_only
+def test_a_node_with_a_full_disk_keeps_no_machine_from_running(site: Site) -> None:
+    full, *_ = site.hosts
+    # Empty, it is the best node for the next machine.
+    with power_cut(site, [full]):
+        site.until_counting(site.without([full]))
+    site.until_whole()
+    dead = busiest(site)
+    with full.disk_full(), power_cut(site, [dead]):
+        site.until_counting(site.without([dead, full]))
+    site.until_whole()
+    site.until_voting(5)
+
+
+@soak_only
+@pytest.mark.timeout(0)
+def test_fault_after_fault(site: Site) -> None:
+    seed = random.SystemRandom().randrange(10**6)
+    print("seed", seed)
+    chance = random.Random(seed)
+    for number in range(int(os.environ["KILLS"])):
+        fault = FAULTS[number % len(FAULTS)]
+        hosts = list({busiest(site), chance.choice([leader(site), *site.hosts])})
+        told = f"{fault.__name__} of {[host.name for host in hosts]}"
+        with fault(site, hosts):
+            if chance.random() < 0.3:
+                # It ends at about the moment at which the others take over.
+                time.sleep(chance.uniform(8, 13))
+            else:
+                began = time.monotonic()
+                site.until_counting(site.without(hosts))
+                told += f": all guests write elsewhere after {time.monotonic() - began:.1f} s"
+        print(f"{told}, load {os.getloadavg()[0]:.1f}")
+        site.until_whole()
+        site.until_voting(5)
+    print(sum(number for number, _ in site.counters.latest().values()), "confirmed writes")
+
+
+def test_a_number_that_is_said_twice_is_noticed(tmp_path) -> None:
+    counters = Counters(tmp_path)
+    old, new = (tmp_path / node / "vm/run/web/console.log" for node in "ab")
+    for path, number in ((old, 1), (new, 2)):
+        path.parent.mkdir(parents=True)
+        path.write_text(f"#{number:010o}\n")
+    assert counters.latest() == {"web": (2, "b")}
+    with old.open("a") as console:
+        console.write("#0000000002\n")
+    old.unlink()
+    with pytest.raises(AssertionError, match="web ran twice"):
+        counters.latest()
+    counters.close()
