@@ -152,3 +152,15 @@ async def test_only_what_lies_in_shared_pools_can_restart_elsewhere(host):
             VmConflictError, match="root lies in the pool local, which is not shared"
         ):
             await parts.machines.edit(EditVm(vm="db", on_node_loss="restart"))
+
+
+async def test_machines_that_are_lost_together_still_keep_away_from_each_other(host, tmp_path):
+    async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as parts:
+        hosted, described = parts.swarm.failover._hosted, {}
+        for name, other in (("web", "db"), ("db", "web")):
+            machine = await create(parts, name, pool="team", on_node_loss="restart", start=False)
+            await parts.inventory.keep(machine.model_copy(update={"away_from": (other,)}))
+            described[name] = hosted.description(machine.id)
+            await hosted.drop(machine.id)
+        ranks = await hosted.ranks(described, ())
+        assert ranks == {"web": 0, "db": "web is there, and keeps away from db"}

@@ -8,11 +8,16 @@ import signal
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, aclosing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from bench.lab.netns import Lab, Namespace, run
+from novacron.cluster.fence.heart import BEATS
+from novacron.cluster.state.client import StateClient
+from novacron.cluster.state.etcd.connection import Address
+from novacron.cluster.state.etcd.engine import EtcdEngine
+from novacron.cluster.state.etcd.member import Member
 from novacron.data_directory import DataDirectory
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, NodeProcess
@@ -61,6 +66,13 @@ class Host(Machine):
 
     def machines(self) -> dict[str, Any]:
         return {vm["name"]: vm for vm in self.ask("vms")["vms"]}
+
+    async def next_heartbeat(self) -> None:
+        """Return when its etcd has one."""
+        member = Member(Address(f"unix:{DataDirectory(self.data).state}/etcd/client:1"))
+        store, key = StateClient("test", lambda: [EtcdEngine(member)]), BEATS + self.id
+        async with aclosing(member), store.watch(key, (await store.list(key)).revision) as watch:
+            await watch.next()
 
     def signal(self, number: signal.Signals, *programs: str) -> None:
         """To those of its processes whose names begin so."""

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
+import trio
 
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
@@ -44,7 +45,8 @@ def busiest(site: Site, *, but: Host | None = None) -> Host:
 
 
 def test_machines_outlive_two_dead_nodes_and_a_split(site: Site) -> None:
-    assert len(set(site.places().values())) >= 4
+    # A node that is slow to answer is passed over.
+    assert len(set(site.places().values())) >= 3
 
     # The first is the others' only seed, holds the authority, and mostly leads.
     dead = [site.hosts[0], busiest(site, but=site.hosts[0])]
@@ -108,14 +110,15 @@ def test_fault_after_fault(site: Site) -> None:
         fault = FAULTS[number % len(FAULTS)]
         hosts = list({busiest(site), chance.choice([leader(site), *site.hosts])})
         told = f"{fault.__name__} of {[host.name for host in hosts]}"
+        trio.run(busiest(site).next_heartbeat)
+        began = time.monotonic()
         with fault(site, hosts):
             if chance.random() < 0.3:
                 # It ends at about the moment at which the others take over.
                 time.sleep(chance.uniform(8, 13))
             else:
-                began = time.monotonic()
                 site.until_counting(site.without(hosts))
-                told += f": all guests write elsewhere after {time.monotonic() - began:.1f} s"
+                told += f": guests write elsewhere {time.monotonic() - began:.1f} s after its heartbeat"
         print(f"{told}, load {os.getloadavg()[0]:.1f}")
         site.until_whole()
         site.until_voting(5)

@@ -241,6 +241,9 @@ class HostedMachines:
             mounted = {disk(pool): 0.0 for pool in _pools(machine)}
             decision = decided.decide(need._replace(amounts={**need.amounts, **mounted}))
             order = [candidate.host.id for candidate in decision.candidates]
+            if order:
+                # Or all would go to the same node, whether they fit there together or not.
+                decided.put(need, decided.index(order[0]))
             if own.id not in order:
                 found[id] = decision.excluded.get(own.id, "another node is better for it")
                 continue
@@ -248,6 +251,7 @@ class HostedMachines:
                 await self._check(machine, runs=runs)
             except NovaCronError as exc:
                 found[id] = str(exc)
+                decided.take(need, decided.index(order[0]))
             else:
                 found[id] = order.index(own.id)
         return found
