@@ -42,9 +42,10 @@ develop: $(VENV)/.stamp-develop $(VENV)/.stamp-package ## The same, with the too
 packages: ## Install the Debian packages the tests use (as root; otherwise say what is missing).
 	@tests/install-packages
 
+# With bytecode: else each worker compiles all tests, and each process of a test what it imports of them.
 test: packages develop $(VENV)/.stamp-bytecode ## Run every test. ARGS: make test ARGS="tests/boot -k rollback".
 	@$(BIN)/python -m guest || echo 'Tests that boot a guest will fail.' >&2
-	@exec $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal $(ARGS)
+	@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal $(ARGS)
 
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare

@@ -27,8 +27,11 @@ FOLDER = CHECKOUT / ".guest"
 READY = "NovaCron guest ready"
 """What the guest says on its console when its first process answers."""
 
-APPEND = "console=ttyS0 quiet cryptomgr.notests"
-"""The kernel's command line in tests. Its last word spares an emulated guest a tenth of its start."""
+APPEND = (
+    "console=ttyS0 quiet cryptomgr.notests mitigations=off nokaslr noreplace-smp rodata=off "
+    "initcall_blacklist=cubictcp_register,dev_map_init"
+)
+"""The kernel's command line in tests: it leaves out self-tests and hardening, which are slow to emulate."""
 
 KERNEL = "linux-image-cloud-amd64"
 """The package that depends on the newest kernel for virtual machines."""

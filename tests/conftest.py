@@ -38,6 +38,9 @@ settings.register_profile("developer", deadline=None)
 settings.register_profile("gate", deadline=None, derandomize=True, database=None, print_blob=True)
 settings.load_profile("gate" if os.environ.get("CI") else "developer")
 
+# With the default of 700 much of a test's time goes into looks for garbage that find none.
+gc.set_threshold(50_000)
+
 
 def pytest_collection_finish() -> None:
     """What was imported and collected stays to the end: no look for garbage need go through it.

@@ -45,6 +45,7 @@ def _children() -> set[str]:
 def leak_check(settle: float = SETTLE_SECONDS) -> Iterator[None]:
     """Raises AssertionError if the block leaves something behind *settle* seconds after its end."""
     gc.collect()
+    gc.freeze()  # What earlier tests left alive, no later look need go through.
     threads, descriptors, children = _threads(), _descriptors(), _children()
     yield
     give_up = time.monotonic() + settle

@@ -7,6 +7,7 @@ call with ``remedy=``; what the code fills in at run time is shown as ‹its nam
 from __future__ import annotations
 
 import ast
+import functools
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -169,12 +170,13 @@ def messages_in(source: str, package: str) -> set[Message]:
     return found
 
 
+@functools.cache
 def messages() -> list[Message]:
     found: set[Message] = set()
     for path in sorted((ROOT / "novacron").rglob("*.py")):
         parts = path.relative_to(ROOT / "novacron").parts
-        if len(parts) > 1:
-            found |= messages_in(path.read_text(), parts[0])
+        if len(parts) > 1 and "remedy" in (source := path.read_text()):
+            found |= messages_in(source, parts[0])
     return sorted(found, key=lambda one: (one.package, one.what.lower(), one.why, one.remedy))
 
 

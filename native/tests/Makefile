@@ -26,6 +26,11 @@ TESTS := $(BUILD)/test_amst_pace $(BUILD)/test_amst_faults $(MODULES:%=$(BUILD)/
   $(BUILD)/test_amst_coding $(BUILD)/test_amst_disk $(BUILD)/test_amst_abort $(BUILD)/test_pages_images $(BUILD)/test_first_calls $(BUILD)/test_codec_missing \
   $(BUILD)/test_rdma_flow $(BUILD)/test_rdma_failure $(BUILD)/test_amst_rdma $(BUILD)/test_verbs_abi \
   $(BUILD)/test_launcher
+ifeq ($(VARIANT),thread)
+# These start no second thread, so there is no race to find in them.
+ONE_THREAD := err clock tcp crc crypto frame hde codec codec_missing copy delta zero cdc launcher verbs_abi
+TESTS := $(filter-out $(ONE_THREAD:%=$(BUILD)/test_%),$(TESTS))
+endif
 LIBRARIES := $(BUILD)/libfake_verbs.so $(BUILD)/libincomplete_verbs.so $(BUILD)/libunversioned_verbs.so \
   $(BUILD)/libold_verbs.so $(BUILD)/libfake_crypto.so $(BUILD)/libincomplete_crypto.so
 # What is declared by hand is held against the library's own headers where they are installed.

@@ -147,7 +147,9 @@ static inline void close_engines(struct engines *pair)
     (void)close(pair->listener);
 }
 
-static inline void fill(uint8_t *data, size_t size, uint32_t seed)
+/* Watched byte by byte, it would take longer than what is tested. */
+__attribute__((no_sanitize("thread"))) static inline void fill(uint8_t *data, size_t size,
+                                                               uint32_t seed)
 {
     for (size_t i = 0; i < size; i++) {
         seed = seed * 1664525u + 1013904223u;

@@ -78,4 +78,6 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, leave)
     # There is nothing to reload yet; the default would end the process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    sys.exit(main())
+    ended = main()
+    gc.freeze()  # The interpreter's last look for garbage would go through all that was imported.
+    sys.exit(ended)

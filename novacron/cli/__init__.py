@@ -6,6 +6,7 @@ for what ``novacron audit`` needs.
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import sys
@@ -89,6 +90,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     if argv is None:
         # What is imported stays, and looking for garbage in it takes a tenth of most commands' time.
         gc.set_threshold(100_000)
+        atexit.register(gc.freeze)
+        os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")  # as a boot does
         open_missing()
         tolerate_lost_errors()
     arguments = list(sys.argv[1:] if argv is None else argv)

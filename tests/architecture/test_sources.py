@@ -185,9 +185,10 @@ def test_machine_paths_are_told_from_others(line: str, caught: bool) -> None:
 def test_only_the_native_package_imports_the_compiled_module() -> None:
     importers = set()
     for path in python_files("novacron"):
-        if path.parent == Path("novacron/_native"):
+        source = (ROOT / path).read_text()
+        if path.parent == Path("novacron/_native") or "_nc" not in source:
             continue
-        for node in ast.walk(ast.parse((ROOT / path).read_text())):
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.ImportFrom):
                 module = node.module or ""
                 names = {module, *(f"{module}.{alias.name}" for alias in node.names)}

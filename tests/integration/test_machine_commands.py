@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from guest.build import build
+from guest.build import APPEND, build
 from novacron.data_directory import DataDirectory
 from tests.cli.vm.terminal import Terminal
 from tests.integration.commands import run_here
@@ -36,7 +36,7 @@ def novacron(data: Path) -> Iterator[Novacron]:
 def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Path) -> None:
     kernel, initrd = build(print)
     create = f"vm create web --memory 256M --kernel {kernel} --initrd {initrd} --append"
-    assert novacron(create, "console=ttyS0 quiet").startswith("web runs; `novacron vm console web`")
+    assert novacron(create, APPEND).startswith("web runs; `novacron vm console web`")
     assert novacron("vm list").splitlines()[1].split()[:3] == ["web", "running", "1"]
 
     console = Terminal("vm", "console", "web", "--data-dir", str(data))

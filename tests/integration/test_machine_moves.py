@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from guest.build import build
+from guest.build import APPEND, build
 from novacron.data_directory import DataDirectory
 from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, Pair
@@ -72,7 +72,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
         "--initrd",
         str(initrd),
     )
-    one.run("vm", "create", "web", *machine, "--append", "console=ttyS0 quiet")
+    one.run("vm", "create", "web", *machine, "--append", APPEND)
     one.run("vm", "create", "idle", "--disk", "1M", "--no-start", *machine[4:])
 
     wait_until(partial(_answers, one), every=0.3)

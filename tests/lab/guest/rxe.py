@@ -104,12 +104,12 @@ def _gid_index(device: str, address: str) -> int | None:
         *map(int, address.split("."))
     )
     port = RDMA / device / f"ports/{PORT}"
-    for path in sorted((port / "gids").glob("*"), key=lambda path: int(path.name)):
+    for index in range(8):  # of 1,024, which are filled from the first
         try:
-            gid = path.read_text().strip()
-            kind = (port / "gid_attrs/types" / path.name).read_text().strip()
+            gid = (port / f"gids/{index}").read_text().strip()
+            kind = (port / f"gid_attrs/types/{index}").read_text().strip()
         except OSError:  # an entry that is not in use
             continue
         if gid == wanted and kind == "RoCE v2":
-            return int(path.name)
+            return index
     return None

@@ -81,12 +81,15 @@ def main(arguments: list[str]) -> int:
 
 def _compile(laboratory: Laboratory) -> None:
     """Here a module compiles in a hundredth of the time, and the guest could not keep the result."""
-    subprocess.run(
-        [str(laboratory.python), "-m", "compileall", "-q", "-j", "0", "novacron", "tests/lab"],
-        cwd=laboratory.checkout,
-        check=True,
-        timeout=300,
-    )
+    # pytest compiles tests and its plugins in a way of its own, when it collects.
+    for command in (("compileall", "-q", "novacron"), ("pytest", "--collect-only", TESTS)):
+        subprocess.run(
+            [str(laboratory.python), "-m", *command],
+            cwd=laboratory.checkout,
+            env={**os.environ, "LAB_GUEST": "1", "PYTHONDONTWRITEBYTECODE": ""},
+            stdout=subprocess.DEVNULL,  # what cannot be imported, the guest says
+            timeout=300,
+        )
 
 
 def _environment(laboratory: Laboratory, folder: Path) -> dict[str, str]:

@@ -11,6 +11,8 @@ MEMORY = "2G"
 """Half of it is what the guest's memory file systems may hold each."""
 
 CPUS = 2
+CPU_MODEL = "Westmere"
+"""What newer ones have to be quick (AVX, fast strings, five levels of pages) is slow to emulate."""
 
 STATUS_BASE = 100
 """Added to pytest's exit status, so that a status of the boot's own tools is not taken for one."""
@@ -79,7 +81,7 @@ def boot_command(laboratory: Laboratory, script: Path) -> list[str]:
     # on hosted machines. An oops means that nothing the guest says afterwards can be relied on.
     # The modules are linked by `enter`: with an empty directory instead, the boot spares the ten
     # seconds that loading a driver for every part of the emulated board and processor takes.
-    append = "oops=panic virtme_link_mods=/var/empty"
+    append = "oops=panic virtme_link_mods=/var/empty mitigations=off cryptomgr.notests"
     share = "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"
     return [
         str(laboratory.python.parent / "vng"),
@@ -92,7 +94,7 @@ def boot_command(laboratory: Laboratory, script: Path) -> list[str]:
         *("--memory", MEMORY),
         "--verbose",
         *("--append", append),
-        f"--qemu-opts=-virtfs {share}",
+        f"--qemu-opts=-cpu {CPU_MODEL} -virtfs {share}",
         *("--exec", f"sh {shlex.quote(str(script))}"),
     ]
 
