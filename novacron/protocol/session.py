@@ -278,8 +278,11 @@ class SessionMachine:
 
     def _count_ping(self, now: float) -> None:
         if now - self._ping_window >= 1.0:
+            # What was sent while the line was cut comes all at once, and is no flood.
+            silence = now - self._ping_window - 1.0
+            late = max(-self._pings_in_window, 0) + silence / MIN_PING_INTERVAL
+            self._pings_in_window = -int(min(late, self.local.idle_timeout / MIN_PING_INTERVAL))
             self._ping_window = now
-            self._pings_in_window = 0
         self._pings_in_window += 1
         if self._pings_in_window > MAX_PINGS_PER_SECOND:
             raise ViolationError(

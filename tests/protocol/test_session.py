@@ -174,7 +174,15 @@ def test_a_flood_of_pings_is_a_violation_and_a_steady_stream_is_not() -> None:
         now = number / MAX_PINGS_PER_SECOND
         assert len(others(acceptor.receive(encode(m.Ping(number, 0)), now))) == 1
     flood = b"".join(encode(m.Ping(n, 0)) for n in range(MAX_PINGS_PER_SECOND + 1))
-    assert failure(initiator.receive(flood, 5.0)).reason == "limit"
+    assert failure(initiator.receive(flood, 1.0)).reason == "limit"
+
+
+def test_pings_that_a_cut_line_held_back_are_no_flood() -> None:
+    _, acceptor = pair()
+    held = b"".join(encode(m.Ping(n, 0)) for n in range(200))
+    acceptor.receive(held, 10.0)
+    assert acceptor.state is State.OPEN
+    assert failure(acceptor.receive(held, 10.0)).reason == "limit"
 
 
 def test_pings_are_never_sent_faster_than_the_other_side_allows() -> None:
