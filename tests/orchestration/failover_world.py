@@ -190,6 +190,7 @@ class SimulatedNode:
     async def adopt(self, id, description, lost):
         await self.write()
         self.records[id] = description
+        self.world.taken_from[id] = lost
         self.marks.add(id)
 
     async def run(self, id):
@@ -219,6 +220,7 @@ class World:
         self.random = random.Random(seed)
         self.memory = Memory()
         self.story = []
+        self.taken_from = {}
         self.waits = set()
         """Machines that are to stay where they are."""
         self.nodes = [SimulatedNode(self, number) for number in range(nodes)]

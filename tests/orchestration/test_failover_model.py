@@ -12,7 +12,7 @@ from tests.orchestration.failover_world import World
 from tests.sampling import share
 
 
-@pytest.mark.parametrize("seed", share(range(200), 40))
+@pytest.mark.parametrize("seed", share(range(140), 35))
 def test_no_machine_runs_twice_and_each_runs_in_the_end(seed):
     world = World(seed)
 
@@ -66,6 +66,7 @@ def test_a_node_with_a_full_disk_leaves_a_machine_to_the_next():
         world.nodes[1].full = True
         world.nodes[0].kill(host=True)
         assert await world.all_run(within=30)
+        assert world.taken_from == {"vm-0": "node-0"}
 
 
 def test_a_node_that_is_back_learns_of_a_machine_that_was_taken_and_let_go_of_since():

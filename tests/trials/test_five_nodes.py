@@ -93,9 +93,9 @@ def test_a_node_with_a_full_disk_keeps_no_machine_from_running(site: Site) -> No
     with power_cut(site, [full]):
         site.until_counting(site.without([full]))
     site.until_whole()
-    dead = busiest(site)
-    with full.disk_full(), power_cut(site, [dead]):
-        site.until_counting(site.without([dead, full]))
+    lost = busiest(site)
+    with full.disk_full(), split(site, [lost]):
+        site.until_counting(site.without([lost, full]))
     site.until_whole()
     site.until_voting(5)
 

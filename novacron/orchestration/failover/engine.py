@@ -421,7 +421,7 @@ class Failover:
         entry = await self._store.get(DESCRIPTION + id)
         async with self._turn:
             if entry is not None and id in self._owned and id not in self._hosted.ids():
-                await self._adopt(id, entry.value, "")
+                await self._adopt(id, entry.value, NOBODY)
 
     # --- Machines of others --------------------------------------------------------------------------
 
@@ -495,6 +495,11 @@ class Failover:
 
     async def _adopt(self, id: str, described: bytes, lost: str) -> None:
         assert self._nursery is not None
+        if lost == NOBODY:
+            # It has not come straight from the lost node, whose copy may still hold the locks of its disks.
+            taken = [one for one in (await self._store.list(TAKEN)).entries if one.key.endswith(id)]
+            if taken:
+                lost = max(taken, key=lambda one: one.revision).key.split("/")[-2]
         try:
             await self._hosted.adopt(id, described, lost)
         except NovaCronError as exc:
