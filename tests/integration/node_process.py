@@ -37,7 +37,7 @@ class NodeProcess:
 
     *on_event* is called in another thread with each event the moment it is printed; it needs
     ``--log-format json``, which is the default here. *module* is run instead, with its own first
-    arguments; *wrapper* is a command that becomes Python. Leaving the context kills what still runs.
+    arguments. Leaving the context kills what still runs.
     """
 
     def __init__(
@@ -49,7 +49,6 @@ class NodeProcess:
         environment: Mapping[str, str] | None = None,
         repository: Path = REPOSITORY,
         module: tuple[str, ...] = ("novacron.boot",),
-        wrapper: tuple[str, ...] = (),
         on_event: Callable[[NodeProcess, Event], None] | None = None,
     ) -> None:
         self.data = data
@@ -57,7 +56,7 @@ class NodeProcess:
         self.stderr: list[str] = []
         self._on_event = on_event
         self._changed = threading.Condition()
-        command = [*wrapper, sys.executable, "-m", *module, "--data-dir", str(data), *ports]
+        command = [sys.executable, "-m", *module, "--data-dir", str(data), *ports]
         if log_format is not None:
             command += ["--log-format", log_format]
         self.process = subprocess.Popen(

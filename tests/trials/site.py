@@ -29,7 +29,7 @@ SHOWN = ("time", "message", "vm", "peer")
 
 
 class Host(Machine):
-    """A node with a network, a disk and clocks of its own."""
+    """A node with a network, a disk and a time of day of its own."""
 
     def __init__(self, lab: Lab, router: Namespace, root: Path, number: int, **settings: str):
         self.name = f"node-{'abcde'[number]}"
@@ -45,14 +45,11 @@ class Host(Machine):
 
     def boot(self) -> None:
         """Start the node, and do not wait for it."""
-        days = str(self.number * 86400)
         how: dict[str, Any] = {"module": ("tests.trials.skewed_node", str(self.number * 40))}
         if self.release is not None:
             how = {"repository": self.release}
-        clocks = ["unshare", "--time", "--boottime", days, "--monotonic", days]
-        wrapper = ("nsenter", f"--net={self.namespace.path}", *clocks)
-        options = (*ANY_HOST, *self._options())
-        self.process = NodeProcess(self.data, *options, ports=(), wrapper=wrapper, **how)
+        with self.namespace.entered():
+            self.process = NodeProcess(self.data, *ANY_HOST, *self._options(), ports=(), **how)
 
     def run(self, *arguments: str, fails: int = 0) -> str:
         if self.release is not None:

@@ -1,6 +1,7 @@
 """``python -m tests.trials.skewed_node SECONDS …``: a node whose time of day is wrong by so much.
 
-A time namespace shifts all clocks but that one, and libfaketime breaks Python's ``time.sleep``.
+libfaketime breaks Python's ``time.sleep``. A time namespace shifts when processes seem to have begun, so that a node
+would kill the qemu-img of others on this machine as orphans.
 """
 
 import runpy

@@ -1,4 +1,4 @@
-"""Five nodes, whose clocks are days apart, lose any two of them and no machine. Most of the time is waiting."""
+"""Five nodes, whose clocks are minutes apart, lose any two of them and no machine. Most of the time is waiting."""
 
 from __future__ import annotations
 
