@@ -35,8 +35,13 @@ _COPIES = 5
 _SHARED = mmap.MAP_SHARED | mmap.MAP_POPULATE
 _SAME_HOST = "cubic"
 """What a node chooses for the loopback; the figures at the top are of it."""
-_RAW, _AEAD, _V1, _IPERF3 = "raw", "aead", "v1", "iperf3"
-_NAMES = {_IPERF3: "iperf3", _RAW: "AMST in the clear", _AEAD: "AMST sealed"}
+_RAW, _AEAD, _PIPE, _V1, _IPERF3 = "raw", "aead", "pipe", "v1", "iperf3"
+_NAMES = {
+    _IPERF3: "iperf3",
+    _RAW: "AMST in the clear",
+    _AEAD: "AMST sealed",
+    _PIPE: "sealed byte stream",
+}
 
 _Key = tuple[str, int]
 """Subject, streams."""
@@ -80,6 +85,7 @@ def figures(series: Series, counts: tuple[int, ...]) -> dict[str, Any]:
         "iperf3_gbps": speeds[_IPERF3],
         "amst_raw_gbps": speeds[_RAW],
         "amst_aead_gbps": speeds[_AEAD],
+        "amst_pipe_gbps": speeds[_PIPE],
         "ratio_raw": round(top[_RAW] / top[_IPERF3], 4),
         "ratio_aead": round(top[_AEAD] / top[_IPERF3], 4),
         "cpu_s_per_gib": {name: round(value, 4) for name, value in cost.items()},
@@ -144,9 +150,10 @@ class _Measurement:
         subjects: list[Callable[[], None]] = []
         for streams in counts:
             subjects.append(partial(self._iperf3, series, congestion, streams))
-            for name in (_RAW, _AEAD):
+            for name in (_RAW, _AEAD, _PIPE):
                 setup = Setup(
-                    encrypt=name == _AEAD,
+                    encrypt=name != _RAW,
+                    piped=name == _PIPE,
                     streams=streams,
                     threads=self.threads,
                     chunk_bytes=self.chunk,
@@ -230,12 +237,12 @@ def plot(result: dict[str, Any], path: Path) -> None:
 
     figure, (left, right) = subplots(1, 2, width=11.0, height=4.2)
     counts = list(result["iperf3_gbps"])
-    colours = {_IPERF3: "#7c8796", _RAW: "#2f6fab", _AEAD: "#d9822b"}
+    colours = {_IPERF3: "#7c8796", _RAW: "#2f6fab", _AEAD: "#d9822b", _PIPE: "#4c9a62"}
     for number, (name, words) in enumerate(_NAMES.items()):
         speeds = result["iperf3_gbps" if name == _IPERF3 else f"amst_{name}_gbps"]
-        positions = [index + 0.27 * (number - 1) for index in range(len(counts))]
+        positions = [index + 0.22 * (number - 1.5) for index in range(len(counts))]
         left.bar(
-            positions, [speeds[n] for n in counts], width=0.25, label=words, color=colours[name]
+            positions, [speeds[n] for n in counts], width=0.2, label=words, color=colours[name]
         )
     left.set_xticks(range(len(counts)), counts)
     left.set_xlabel("streams")

@@ -46,6 +46,8 @@ class Setup:
     window_bytes: int = WINDOW_BYTES
     congestion: str = "auto"
     """``auto`` is the node's own choice for where the other end is."""
+    piped: bool = False
+    """As a byte stream, which is how a guest moves."""
     protocol: int = 3
     certificate: str = ""
     """File with a certificate and its key, for protocol 1."""
@@ -213,15 +215,20 @@ def transfer(
     Raises:
       BenchError: it took more than *timeout* seconds, or bytes were changed.
     """
-    ends.receiver.do("expect")
-    ends.receiver.ask("finish", within=timeout, rename=None if rename is None else str(rename))
-    ends.sender.ask("send", within=timeout, interval=interval)
+    if ends.setup.piped:
+        for end in (ends.receiver, ends.sender):
+            end.do("pipe")
+            end.ask("pour")
+    else:
+        ends.receiver.do("expect")
+        ends.receiver.ask("finish", within=timeout, rename=None if rename is None else str(rename))
+        ends.sender.ask("send", within=timeout, interval=interval)
     sent = ends.sender.answer(timeout + 1)
     received = ends.receiver.answer(timeout + 1)
     if not ends.receiver.do("compare", timeout, path=str(source))["same"]:
         raise BenchError(f"AMST changed bytes: what was received differs from {source}")
     durable = received.get("durable")
-    early = [moment for moment, done in sent["moments"] if done < 0.99 * ends.size]
+    early = [moment for moment, done in sent.get("moments", ()) if done < 0.99 * ends.size]
     end = max(sent["ended"], received["ended"])
     return Transfer(
         size=ends.size,

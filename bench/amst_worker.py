@@ -28,6 +28,7 @@ from novacron.dwcp.amst.links.listener import open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.supervision import NativeSupervisor
 from novacron.dwcp.amst.links.v1 import open_link
+from novacron.dwcp.amst.transfers.byte_streams import DEFAULT_WINDOW
 from novacron.dwcp.link import Link, Moving, Source, Target
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 from novacron.network.transport import split_address
@@ -37,6 +38,7 @@ _NUMBER = 1
 _PATIENCE = 30.0
 """Seconds to connect, and to abort what is still moving: neither is a measurement."""
 _COMPARED_BYTES = 1 << 20
+_SEGMENT_BYTES = 1 << 18
 
 Answer = dict[str, Any]
 
@@ -289,6 +291,38 @@ class Worker:
         ended, used = time.monotonic(), cpu_seconds() - cpu
         await moving.aclose()
         return {"began": began, "ended": ended, "cpu_seconds": used, "moments": moments}
+
+    async def pipe(self) -> Answer:
+        """A byte stream as a node opens it; the receiver's first."""
+        self._end, engines = socket.socketpair()
+        with engines:
+            if self._sender:
+                self._moving = self._native.send_pipe(
+                    _NUMBER,
+                    engines.fileno(),
+                    chunk_bytes=_SEGMENT_BYTES,
+                    window_bytes=DEFAULT_WINDOW,
+                )
+            else:
+                self._moving = self._native.receive_pipe(
+                    _NUMBER, engines.fileno(), window_bytes=DEFAULT_WINDOW
+                )
+        return {}
+
+    async def pour(self) -> Answer:
+        """Write the content to the byte stream, or read it from there, as a program would."""
+        memory = self._content.memory
+        assert memory is not None
+        began, cpu = time.monotonic(), cpu_seconds()
+        if self._sender:
+            await trio.to_thread.run_sync(self._end.sendall, memory)
+        else:
+            await trio.to_thread.run_sync(self._fill, memoryview(memory))
+        return {"began": began, "ended": time.monotonic(), "cpu_seconds": cpu_seconds() - cpu}
+
+    def _fill(self, room: memoryview) -> None:
+        while room and (got := self._end.recv_into(room)):
+            room = room[got:]
 
     async def send_for(self, seconds: float) -> Answer:
         """Send for a time, and leave the rest; with the number of streams and why."""

@@ -80,6 +80,7 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     struct nc_frame frame = {
         .type = NC_FRAME_SEGMENT, .object = object->number, .generation = object->generation};
     struct nc_segment *segment = flight->segment;
+    uint8_t tail[NC_FRAME_CHECKSUM_BYTES];
     uint8_t *area;
     bool wanted;
     int code;
@@ -113,12 +114,10 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
         nc_stream_area_back(stream);
         return true;
     }
-    memcpy(area + NC_FRAME_HEADER_BYTES, segment->data, segment->size);
     frame.offset = segment->offset;
     frame.raw_size = (uint32_t)segment->size;
-    put32(area + NC_FRAME_HEADER_BYTES + frame.raw_size,
-          nc_crc32(0, area + NC_FRAME_HEADER_BYTES, frame.raw_size));
-    code = seal(stream, &frame, area, frame.raw_size + NC_FRAME_CHECKSUM_BYTES);
+    put32(tail, nc_crc32(0, segment->data, segment->size));
+    code = nc_stream_seal(stream, &frame, area, segment->data, segment->size, tail, sizeof tail);
     (void)pthread_mutex_lock(&link->lock);
     nc_flight_built(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);

@@ -18,7 +18,7 @@ void nc_flight_end(struct nc_stream *stream, struct nc_flight *flight)
         stream->last_flight = flight->previous;
     link->in_flight -= flight->credit;
     stream->in_flight_bytes -= flight->credit;
-    free(flight->segment);
+    nc_segment_free(link->engine, flight->segment);
     free(flight);
     nc_object_release(object);
 }
@@ -137,8 +137,13 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
         refuse_base(flight);
     else
         arrived(stream, flight, now_ns);
+    /* Most streams may not take the next segment: they are woken for room in the window alone. */
+    if (flight->frame == NC_FRAME_SEGMENT &&
+        link->in_flight + link->options.max_chunk <= link->options.send_window)
+        nc_pipe_wake(flight->object);
+    else
+        nc_link_wake(link, 1);
     nc_flight_end(stream, flight);
-    nc_link_wake(link, 1);
 }
 
 void nc_flight_requeue(struct nc_stream *stream)

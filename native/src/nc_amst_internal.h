@@ -466,6 +466,7 @@ void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *fra
                   uint64_t value); /* link's lock held */
 
 /* pipes */
+void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment); /* takes NULL */
 /* Whether the stream may take what comes next of a pipe. Link's lock held, as for the next. */
 bool nc_pipe_sends(const struct nc_stream *stream);
 /* There is, or may be, something to send. */

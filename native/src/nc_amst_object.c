@@ -127,6 +127,7 @@ void nc_amst_object_free(struct nc_amst_object *object)
             struct nc_segment *segment = object->pipe->segments;
 
             object->pipe->segments = segment->next;
+            free(segment->room); /* the engine may be gone */
             free(segment);
         }
         if (object->pipe->fd >= 0)

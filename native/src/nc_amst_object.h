@@ -54,7 +54,8 @@ struct nc_segment {
     uint64_t offset;
     size_t size;
     size_t taken; /* receiver: bytes already written */
-    uint8_t data[];
+    uint8_t *data;
+    struct nc_arrival *room; /* that the data lies in; NULL: it is little, and follows here */
 };
 
 struct nc_watch {

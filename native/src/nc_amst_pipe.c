@@ -23,6 +23,39 @@
  * stream, and each has a queue of its own: a short way needs no more than one. */
 #define ENOUGH_BYTES ((uint64_t)1 << 20)
 
+/* Takes over `room`, if there is one, also where it fails. */
+static struct nc_segment *segment_in(struct nc_amst *engine, struct nc_arrival *room, size_t size)
+{
+    struct nc_segment *segment = malloc(sizeof *segment + (room != NULL ? 0 : size));
+
+    if (segment == NULL) {
+        nc_arrival_give(engine, room);
+        return NULL;
+    }
+    *segment = (struct nc_segment){.size = size, .room = room};
+    segment->data = room != NULL ? room->payload : (uint8_t *)(segment + 1);
+    return segment;
+}
+
+void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment)
+{
+    if (segment != NULL)
+        nc_arrival_give(engine, segment->room);
+    free(segment);
+}
+
+/* The stream that carries pipes until it has enough, at both ends. NULL: none is open. */
+static struct nc_stream *first_stream(const struct nc_amst_link *link)
+{
+    struct nc_stream *first = NULL;
+
+    for (struct nc_stream *stream = link->streams; stream != NULL; stream = stream->next_in_link) {
+        if (stream->state == NC_AMST_STREAM_OPEN && (first == NULL || stream->id < first->id))
+            first = stream;
+    }
+    return first;
+}
+
 bool nc_pipe_sends(const struct nc_stream *stream)
 {
     const struct nc_stream *other = stream->link->streams;
@@ -108,7 +141,8 @@ struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream 
         there = GUESS_BYTES;
     if ((size_t)there < room)
         room = (size_t)there;
-    segment = malloc(sizeof *segment + room);
+    segment = segment_in(link->engine,
+                         room > GUESS_BYTES ? nc_arrival_take(link->engine, room) : NULL, room);
     do {
         got = segment == NULL ? -1 : read(pipe->fd, segment->data, room);
         failure = segment == NULL ? ENOMEM : errno;
@@ -117,13 +151,11 @@ struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream 
     (void)pthread_mutex_lock(&link->lock);
     pipe->busy = false;
     if (got > 0) {
-        segment->next = NULL;
         segment->offset = pipe->next;
         segment->size = (size_t)got;
-        segment->taken = 0;
         pipe->next += (size_t)got;
     } else {
-        free(segment);
+        nc_segment_free(link->engine, segment);
         segment = NULL;
         if (got == 0) {
             pipe->end_known = true;
@@ -154,10 +186,9 @@ void nc_pipe_read_ack(struct nc_amst_object *object)
 static void tell(struct nc_amst_object *object, int kind, uint64_t offset, uint64_t value)
 {
     struct nc_frame frame = {.object = object->number, .generation = object->generation};
-    struct nc_stream *stream = object->link->streams;
+    /* There it mostly shares a frame with the acknowledgement of a segment. */
+    struct nc_stream *stream = first_stream(object->link);
 
-    while (stream != NULL && stream->state != NC_AMST_STREAM_OPEN)
-        stream = stream->next_in_link;
     if (stream == NULL)
         return; /* told again as soon as there is one */
     nc_ack_queue(stream, kind, &frame, offset, value);
@@ -215,7 +246,7 @@ static void write_segments(struct nc_amst_object *object)
         link->info.received_bytes += (size_t)put;
         if (segment->taken == segment->size) {
             pipe->segments = segment->next;
-            free(segment);
+            nc_segment_free(link->engine, segment);
         }
     }
 }
@@ -275,13 +306,14 @@ int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, c
     bool broken = false;
 
     if (data != NULL) {
-        segment = malloc(sizeof *segment + frame->raw_size);
+        /* What is large stays where it was received and opened. */
+        segment = segment_in(link->engine, stream->in.arrival, frame->raw_size);
+        stream->in.arrival = NULL;
         if (segment == NULL)
             return NC_ERR_MEMORY;
         segment->offset = frame->offset;
-        segment->size = frame->raw_size;
-        segment->taken = 0;
-        memcpy(segment->data, data, frame->raw_size);
+        if (segment->room == NULL)
+            memcpy(segment->data, data, frame->raw_size);
     }
     (void)pthread_mutex_lock(&link->lock);
     object = nc_object_of_frame(stream, frame);
@@ -319,11 +351,24 @@ int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, c
     nc_pipe_pump(object);
 out:
     (void)pthread_mutex_unlock(&link->lock);
-    free(segment);
+    nc_segment_free(link->engine, segment);
     return code;
 }
 
 /* --- Making --- */
+
+/* The thread that will carry the pipe watches it too, so that no second one has to wake. */
+static struct nc_thread *home_for(struct nc_amst_link *link)
+{
+    struct nc_stream *stream;
+    struct nc_thread *home;
+
+    (void)pthread_mutex_lock(&link->lock);
+    stream = first_stream(link);
+    home = stream != NULL ? stream->thread : nc_thread_choose(link->engine);
+    (void)pthread_mutex_unlock(&link->lock);
+    return home;
+}
 
 static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64_t tag,
                      uint32_t number, int fd, uint32_t chunk, uint32_t priority, uint64_t window,
@@ -355,7 +400,7 @@ static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64
     pipe->watch.kind = NC_WATCH_PIPE;
     pipe->watch.subject = object;
     pipe->window = window;
-    pipe->home = nc_thread_choose(link->engine);
+    pipe->home = home_for(link);
     pipe->fd = fcntl(fd, F_DUPFD_CLOEXEC, 3);
     flags = pipe->fd < 0 ? -1 : fcntl(pipe->fd, F_GETFL);
     if (flags < 0 || fcntl(pipe->fd, F_SETFL, flags | O_NONBLOCK) != 0) {

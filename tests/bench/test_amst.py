@@ -128,12 +128,12 @@ def test_amst_prints_one_json_object_with_its_figures(
     )
     assert (result["rounds"], result["verified"], result["size_bytes"]) == (1, True, 8 * MIB)
     assert list(result["by_congestion"]) == [result["congestion"]] == ["reno"]
-    for name in ("iperf3_gbps", "amst_raw_gbps", "amst_aead_gbps"):
+    for name in ("iperf3_gbps", "amst_raw_gbps", "amst_aead_gbps", "amst_pipe_gbps"):
         assert list(result[name]) == ["2"]
         assert min(result[name].values()) > 0
     best = {name: max(result[f"{name}_gbps"].values()) for name in ("iperf3", "amst_raw")}
     assert result["ratio_raw"] == pytest.approx(best["amst_raw"] / best["iperf3"], rel=0.01)
-    assert set(result["cpu_s_per_gib"]) == {"iperf3", "raw", "aead"}
+    assert set(result["cpu_s_per_gib"]) == {"iperf3", "raw", "aead", "pipe"}
     assert min(result["v1_gbps"], result["copy_s_per_gib"]) > 0
     text = amst.as_text(result)
     assert "AMST sealed" in text
