@@ -48,6 +48,7 @@ enum nc_hde_why {
 struct nc_hde_known {
     double encode_ns; /* a byte of content, of CPU time */
     double ratio;     /* content for each byte on the wire */
+    double weight;    /* bytes that both are the mean of, the later ones counting more */
     uint32_t count;   /* chunks it was measured on; 0: a guess */
     uint32_t age;     /* chunks of this class since */
     bool trying;      /* a chunk is encoded with it for the first time */
@@ -64,6 +65,7 @@ struct nc_hde_chooser {
     double cores;     /* threads that encode for the link now */
     double link;      /* bytes on the wire a nanosecond; what is believed */
     bool link_known;
+    bool glimpsed;      /* it is more than a guess, though not known: nc_hde_glimpse */
     bool encoder_bound; /* in the last window */
     bool raised;        /* the link is believed faster than it was seen to be */
     double raised_to;
@@ -101,6 +103,10 @@ void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, s
 /* What everything but the encoding of a chunk took. */
 void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double content_ns, size_t wire,
                        double wire_ns);
+
+/* What the kernel saw of a link that no window has measured yet: `wire` bytes were delivered in the
+ * `busy_ns` in which something was on its way. A short transfer is over before its first window. */
+void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns);
 
 struct nc_hde_window {
     double ns;

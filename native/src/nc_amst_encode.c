@@ -35,6 +35,8 @@
 /* A window of the chooser has this many chunks, unless it is this long. */
 #define WINDOW_LONG_NS UINT64_C(1000000000)
 #define WINDOW_CHUNKS 4
+/* For so many of them the kernel is asked about a link that is not known. */
+#define GLIMPSE_WINDOWS 4
 /* Share of the streams' time that they may have waited for the source or the receiver's window. */
 #define HELD_SHARE 0.2
 /* CPU time that encoding may take at once after a rest. */
@@ -235,6 +237,36 @@ static double cores_of(const struct nc_amst_link *link, uint32_t threads)
     return most > 0 && cores > most ? most : cores;
 }
 
+static bool tcp_info_of(const struct nc_stream *stream, struct tcp_info *ret_info)
+{
+    socklen_t size = sizeof *ret_info;
+
+    memset(ret_info, 0, sizeof *ret_info);
+    return stream->channel == NULL &&
+           getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, ret_info, &size) == 0;
+}
+
+/* Only while bytes wait for the link: without a queue, the time is that of the round trips. */
+static void glimpse(struct nc_amst_link *link)
+{
+    uint64_t wire = 0;
+    uint64_t busy_us = 0;
+    bool queued = false;
+
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link) {
+        struct tcp_info info;
+
+        if (!tcp_info_of(stream, &info))
+            return;
+        wire += info.tcpi_bytes_acked;
+        busy_us = info.tcpi_busy_time > busy_us ? info.tcpi_busy_time : busy_us;
+        queued |= info.tcpi_notsent_bytes > 0;
+    }
+    if (queued)
+        nc_hde_glimpse(&link->chooser, (double)wire, (double)busy_us * 1e3);
+}
+
 static int least_class(const struct nc_amst_object *object)
 {
     int least = NC_HDE_CLASSES - 1;
@@ -266,6 +298,8 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     (void)pthread_mutex_lock(&link->lock);
     if (chooser->windows == 0)
         chooser->cores = cores_of(link, threads_of(link));
+    if (!chooser->link_known && chooser->windows < GLIMPSE_WINDOWS)
+        glimpse(link);
     class = least_class(object);
     expected_ns =
         (double)size * chooser->cores / nc_hde_goodput(chooser, class, chooser->best[class]);
@@ -421,17 +455,23 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
 static double burst_of(const struct nc_amst_link *link)
 {
     uint64_t most = 0;
+    unsigned waiting = 0;
 
     for (const struct nc_stream *stream = link->streams; stream != NULL;
          stream = stream->next_in_link) {
-        struct tcp_info info = {0};
-        socklen_t size = sizeof info;
+        struct tcp_info info;
 
-        if (stream->channel == NULL &&
-            getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, &info, &size) == 0 &&
-            info.tcpi_delivery_rate > most)
+        if (!tcp_info_of(stream, &info))
+            continue;
+        if (info.tcpi_notsent_bytes > 0)
+            waiting++;
+        if (info.tcpi_delivery_rate > most)
             most = info.tcpi_delivery_rate;
     }
+    /* Where a chunk of each encoder waits in the sockets, the link has no room to spare,
+     * whatever a token bucket let through at once. */
+    if (waiting > 1 && waiting >= link->chooser.cores)
+        return 0;
     /* Faster than what is allowed it will not get. */
     if (link->bucket.rate != 0 && most > link->bucket.rate)
         most = link->bucket.rate;

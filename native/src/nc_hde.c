@@ -34,6 +34,12 @@ static const struct {
  * from right, and the one between them is soon found to be too slow on a faster one. */
 #define LINK_GUESS 0.05
 #define LINK_SPREAD 3
+/* A glimpse needs a few ticks of the kernel's clock, and more than TCP's first flights. */
+#define GLIMPSE_NS 8e6
+#define GLIMPSE_BYTES 128e3
+#define GLIMPSE_SPREAD 1.3
+/* Of a smaller piece, much of the time is that of setting the codec up. */
+#define TELLING_BYTES 256e3
 /* Bytes of a window that say something about a link: less may be what a token bucket on the path,
  * or a queue, lets through before its rate begins. */
 #define EVIDENCE_BYTES 1e6
@@ -206,10 +212,15 @@ double nc_hde_goodput(const struct nc_hde_chooser *chooser, int content_class, i
  * and over a fast one: the best for the one between them may be far from right on both. */
 static double worth(const struct nc_hde_chooser *chooser, int content_class, int rung)
 {
+    double spread = chooser->glimpsed ? GLIMPSE_SPREAD : LINK_SPREAD;
+
     if (chooser->link_known)
         return nc_hde_goodput(chooser, content_class, rung);
-    return sqrt(goodput_at(chooser, content_class, rung, 1, chooser->link / LINK_SPREAD) *
-                goodput_at(chooser, content_class, rung, 1, chooser->link * LINK_SPREAD));
+    /* A few per cent fewer bytes for several times the work: not on a guess alone. */
+    if (!chooser->glimpsed && rung > NC_HDE_ZSTD_3 && (chooser->allowed >> NC_HDE_ZSTD_3 & 1) != 0)
+        return 0;
+    return sqrt(goodput_at(chooser, content_class, rung, 1, chooser->link / spread) *
+                goodput_at(chooser, content_class, rung, 1, chooser->link * spread));
 }
 
 /* A neighbour of the best on the ladder that is not known, or not any more, and may be as good. */
@@ -306,7 +317,8 @@ void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, s
     struct nc_hde_known *known = &chooser->known[content_class][rung];
     double ratio = (double)size / (double)(wire > 0 ? wire : 1);
     double ns = encode_ns / (double)size;
-    double share = known->count == 0 ? 1 : LEARN;
+    double share = (double)size / (known->weight + (double)size);
+    double telling = within((double)size / TELLING_BYTES, 0, 1);
 
     if (rung == NC_HDE_RAW)
         return; /* costs nothing, gains nothing */
@@ -314,12 +326,13 @@ void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, s
         within(took_ns, encode_ns, INTERRUPTED * encode_ns * crowd(chooser)), CROWD_NS);
     known->ratio = towards(known->ratio, ratio, share);
     known->encode_ns = towards(known->encode_ns, ns, share);
+    known->weight = (known->weight + (double)size) * (1 - LEARN);
     known->age = 0;
     known->trying = false;
     if (known->count < UINT32_MAX)
         known->count++;
-    chooser->machine =
-        within(towards(chooser->machine, ns / guessed_ns(content_class, rung), 0.1), 0.1, 20);
+    chooser->machine = within(
+        towards(chooser->machine, ns / guessed_ns(content_class, rung), 0.1 * telling), 0.1, 20);
 }
 
 void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double content_ns, size_t wire,
@@ -327,6 +340,18 @@ void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double conte
 {
     add(&chooser->content, (double)size, content_ns, COST_BYTES);
     add(&chooser->wire, (double)wire, wire_ns, COST_BYTES);
+}
+
+void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns)
+{
+    if (chooser->link_known || wire < GLIMPSE_BYTES || busy_ns < GLIMPSE_NS)
+        return;
+    /* Streams are not all busy at once on a fast link, which then seems faster than it is; and its
+     * first window comes soon. */
+    if (!chooser->glimpsed && wire / busy_ns >= LINK_GUESS)
+        return;
+    chooser->link = wire / busy_ns;
+    chooser->glimpsed = true;
 }
 
 /* The window was bound by the encoders, so that it tells how wrong their prediction is: the CPUs

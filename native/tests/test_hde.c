@@ -170,6 +170,48 @@ static void a_short_transfer_is_not_at_the_mercy_of_its_first_chunks(void)
     }
 }
 
+static int first_rung(double hint, double wire, double busy_ns)
+{
+    struct world world = open_world(1, 2, hint);
+
+    nc_hde_glimpse(&world.chooser, wire, busy_ns);
+    return move(&world, &LIBRARIES);
+}
+
+static void a_glimpse_of_the_link_replaces_the_guess_and_nothing_better(void)
+{
+    int guessed = first_rung(0, 0, 0);
+
+    CHECK(first_rung(0, 250e3, 20e6) > guessed); /* 100 Mbit/s */
+    CHECK(first_rung(0, 25e6, 20e6) == guessed); /* 10 Gbit/s: left to the first window */
+    CHECK(first_rung(0, 1e3, 20e6) == guessed);  /* the greetings */
+    CHECK(first_rung(0, 1e6, 1e6) == guessed);   /* a token bucket's burst */
+    CHECK(first_rung(1.25e9, 250e3, 20e6) == first_rung(1.25e9, 0, 0));
+}
+
+static void the_dearest_rungs_are_not_taken_on_a_guess(void)
+{
+    for (int class = 0; class < NC_HDE_CLASSES; class++) {
+        struct world world = open_world(1, 4, 0);
+        enum nc_hde_why why;
+
+        world.chooser.cores = 4;
+        CHECK(nc_hde_decide(&world.chooser, class, (size_t)MIB, &why) <= NC_HDE_ZSTD_3);
+    }
+}
+
+/* The difference to a base may be a few hundred bytes, whose time is all overhead. */
+static void a_tiny_piece_does_not_make_the_machine_seem_slow(void)
+{
+    struct world world = open_world(0.125, 1, 0);
+    struct nc_hde_chooser *chooser = &world.chooser;
+
+    nc_hde_learn(chooser, 2, NC_HDE_ZSTD_3, 600, 400, 600 * 100, 600 * 100);
+    CHECK(move(&world, &LIBRARIES) == first_rung(0, 0, 0));
+    nc_hde_learn(chooser, 2, NC_HDE_ZSTD_3, 1000000, 500000, 3e6, 3e6);
+    CHECK(chooser->known[2][NC_HDE_ZSTD_3].encode_ns < 3.1);
+}
+
 /* What sticks high on a link that became fast is the known fault of choosing by the queue alone. */
 static void it_comes_down_within_a_few_windows_when_the_link_gets_faster(void)
 {
@@ -274,6 +316,9 @@ int main(void)
     only_what_is_allowed_is_chosen();
     it_is_close_to_the_best_on_every_link();
     a_short_transfer_is_not_at_the_mercy_of_its_first_chunks();
+    a_glimpse_of_the_link_replaces_the_guess_and_nothing_better();
+    the_dearest_rungs_are_not_taken_on_a_guess();
+    a_tiny_piece_does_not_make_the_machine_seem_slow();
     it_comes_down_within_a_few_windows_when_the_link_gets_faster();
     content_that_changes_is_met_with_what_is_known_of_it();
     a_promise_that_does_not_hold_is_not_believed_for_long();
