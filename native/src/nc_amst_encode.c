@@ -2,10 +2,7 @@
  * through the codec that gets it over soonest. Each step but the first may turn out not to pay, and
  * then the chunk is sent as it is. */
 #include <endian.h>
-#include <linux/tcp.h>
-#include <netinet/in.h>
 #include <string.h>
-#include <sys/socket.h>
 #include <unistd.h>
 
 #include "nc_amst_internal.h"
@@ -32,13 +29,6 @@
  */
 #define SAMPLE_SHARE 0.01
 #define SAMPLE_LEAST_OF 4
-/* A window of the chooser has this many chunks, unless it is this long. */
-#define WINDOW_LONG_NS UINT64_C(1000000000)
-#define WINDOW_CHUNKS 4
-/* For so many of them the kernel is asked about a link that is not known. */
-#define GLIMPSE_WINDOWS 4
-/* Share of the streams' time that they may have waited for the source or the receiver's window. */
-#define HELD_SHARE 0.2
 /* CPU time that encoding may take at once after a rest. */
 #define BUDGET_BURST_NS 50e6
 /* Changes of codec are kept for people, who cannot read more than this. */
@@ -217,56 +207,6 @@ static void note_change(struct nc_amst_object *object, const struct nc_hde_choos
     };
 }
 
-/* Bit per thread that has one of the link's streams. */
-static uint32_t threads_of(const struct nc_amst_link *link)
-{
-    uint32_t threads = 0;
-
-    for (const struct nc_stream *stream = link->streams; stream != NULL;
-         stream = stream->next_in_link)
-        threads |= 1u << (stream->thread - link->engine->threads);
-    return threads;
-}
-
-/* What encodes for the link. */
-static double cores_of(const struct nc_amst_link *link, uint32_t threads)
-{
-    double cores = __builtin_popcount(threads);
-    double most = link->engine->encode_cpu / 100.0;
-
-    return most > 0 && cores > most ? most : cores;
-}
-
-static bool tcp_info_of(const struct nc_stream *stream, struct tcp_info *ret_info)
-{
-    socklen_t size = sizeof *ret_info;
-
-    memset(ret_info, 0, sizeof *ret_info);
-    return stream->channel == NULL &&
-           getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, ret_info, &size) == 0;
-}
-
-/* Only while bytes wait for the link: without a queue, the time is that of the round trips. */
-static void glimpse(struct nc_amst_link *link)
-{
-    uint64_t wire = 0;
-    uint64_t busy_us = 0;
-    bool queued = false;
-
-    for (const struct nc_stream *stream = link->streams; stream != NULL;
-         stream = stream->next_in_link) {
-        struct tcp_info info;
-
-        if (!tcp_info_of(stream, &info))
-            return;
-        wire += info.tcpi_bytes_acked;
-        busy_us = info.tcpi_busy_time > busy_us ? info.tcpi_busy_time : busy_us;
-        queued |= info.tcpi_notsent_bytes > 0;
-    }
-    if (queued)
-        nc_hde_glimpse(&link->chooser, (double)wire, (double)busy_us * 1e3);
-}
-
 static int least_class(const struct nc_amst_object *object)
 {
     int least = NC_HDE_CLASSES - 1;
@@ -296,10 +236,7 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     if (ladder == 1u << NC_HDE_RAW)
         return NC_HDE_RAW;
     (void)pthread_mutex_lock(&link->lock);
-    if (chooser->windows == 0)
-        chooser->cores = cores_of(link, threads_of(link));
-    if (!chooser->link_known && chooser->windows < GLIMPSE_WINDOWS)
-        glimpse(link);
+    nc_encode_foresee(link);
     class = least_class(object);
     expected_ns =
         (double)size * chooser->cores / nc_hde_goodput(chooser, class, chooser->best[class]);
@@ -446,84 +383,4 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
         object->coded.delta_wire_bytes += ret_coded->size;
     }
     (void)pthread_mutex_unlock(&link->lock);
-}
-
-/* --- What the chooser is told --- */
-
-/* The fastest that the kernel saw one of the streams deliver: also of one whose queue ran dry,
- * since it measures while there is something on the way. Bytes a nanosecond. */
-static double burst_of(const struct nc_amst_link *link)
-{
-    uint64_t most = 0;
-    unsigned waiting = 0;
-
-    for (const struct nc_stream *stream = link->streams; stream != NULL;
-         stream = stream->next_in_link) {
-        struct tcp_info info;
-
-        if (!tcp_info_of(stream, &info))
-            continue;
-        if (info.tcpi_notsent_bytes > 0)
-            waiting++;
-        if (info.tcpi_delivery_rate > most)
-            most = info.tcpi_delivery_rate;
-    }
-    /* Where a chunk of each encoder waits in the sockets, the link has no room to spare,
-     * whatever a token bucket let through at once. */
-    if (waiting > 1 && waiting >= link->chooser.cores)
-        return 0;
-    /* Faster than what is allowed it will not get. */
-    if (link->bucket.rate != 0 && most > link->bucket.rate)
-        most = link->bucket.rate;
-    if (link->engine->bucket.rate != 0 && most > link->engine->bucket.rate)
-        most = link->engine->bucket.rate;
-    return (double)most * 1e-9;
-}
-
-static void close_window(struct nc_amst_link *link, uint64_t now_ns)
-{
-    struct nc_link_window *window = &link->window;
-    struct nc_amst *engine = link->engine;
-    uint64_t held_ns = link->info.starved_ns + link->info.window_ns;
-    double ns = (double)(now_ns - window->from_ns);
-    struct nc_hde_window seen = {.ns = ns,
-                                 .wire = (double)window->wire,
-                                 .content = (double)window->content,
-                                 .now_ns = now_ns};
-    uint32_t serving = threads_of(link);
-    double idle = 0;
-
-    for (uint32_t i = 0; i < engine->thread_count; i++) {
-        uint64_t total = atomic_load_explicit(&engine->threads[i].idle_ns, memory_order_relaxed);
-
-        if ((serving >> i & 1) != 0)
-            idle += (double)(total - window->idle_ns[i]) / ns;
-        window->idle_ns[i] = total;
-    }
-    if (serving != 0 && window->from_ns != 0) {
-        seen.cores = cores_of(link, serving);
-        seen.idle = idle / __builtin_popcount(serving);
-        seen.held = (double)(held_ns - window->held_ns) > HELD_SHARE * ns * link->stream_count;
-        if (seen.idle < NC_HDE_BUSY_IDLE)
-            seen.burst = burst_of(link);
-        nc_hde_observe(&link->chooser, &seen);
-    }
-    window->held_ns = held_ns;
-    window->from_ns = now_ns;
-    window->wire = window->content = 0;
-    window->chunks = 0;
-}
-
-void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *flight,
-                            uint64_t now_ns)
-{
-    struct nc_link_window *window = &link->window;
-
-    window->wire += flight->wire;
-    window->content += flight->bytes;
-    window->chunks++;
-    if (now_ns - window->from_ns >= WINDOW_LONG_NS ||
-        (now_ns - window->from_ns >= nc_hde_window_ns(&link->chooser) &&
-         window->chunks >= WINDOW_CHUNKS))
-        close_window(link, now_ns);
 }

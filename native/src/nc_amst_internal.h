@@ -419,6 +419,8 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
                size_t size, struct nc_coded *ret_coded);
 /* Counts `ns` of CPU time; with the link's lock held. */
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns);
+/* Link's lock held: tells the chooser what can be known before its first windows. */
+void nc_encode_foresee(struct nc_amst_link *link);
 /* Link's lock held: `flight` was acknowledged. */
 void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *flight,
                             uint64_t now_ns);
