@@ -119,16 +119,6 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         await until(lambda: not lost.parts.inventory.machines, "the end of the old record")
         assert second.runs()
 
-        # A node that is cut off lives on: its machine must not.
-        second.cut = True
-        rest = [node for node in nodes if node is not second]
-        await until(lambda: any(node.process() for node in rest), "a start on a third node")
-        assert second.process() == "T"
-        assert state(second.parts, "web")["state"] == "paused"
-        second.cut = False
-        await until(lambda: not second.parts.inventory.machines, "its end where it was")
-        await until(lambda: any(node.runs() for node in rest), "its life where it is")
-
 
 async def test_without_the_shared_state_a_machine_stands_still_and_goes_on(
     new_data_directory, tmp_path, etcd

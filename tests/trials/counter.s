@@ -32,7 +32,7 @@ digit:  rol     $3, %ebx
         out     %al, %dx
 
         sti
-        mov     $4, %cx                 # ticks of 55 ms
+        mov     $6, %cx                 # ticks of 55 ms
 rest:   hlt
         loop    rest
         jmp     count

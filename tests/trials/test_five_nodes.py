@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
+from tests.sampling import share, soak_only
 from tests.trials.counters import Counters
 from tests.trials.faults import FAULTS, mute, pause, power_cut, split
 from tests.trials.site import Host, Site, open_site
@@ -23,12 +23,12 @@ SURVIVES = ("--pool", "team", "--on-node-loss", "restart")
 
 @pytest.fixture
 def site() -> Iterator[Site]:
-    """With a machine on each node."""
+    """With machines that were asked for at different nodes."""
     with open_site(5, **{"dwcp.ass.voters": "5", "orchestration.fill_to": "0"}) as site:
         site.form()
         site.hosts[0].run("image", "import", str(site.image), "--kind", "disk", "--pool", "team")
         site.until_voting(5)
-        for number, host in enumerate(reversed(site.hosts)):
+        for number, host in enumerate(share(site.hosts[::-1], 2)):
             site.create(host, f"vm-{number}", *SURVIVES)
         site.until_whole()
         yield site
@@ -46,7 +46,7 @@ def busiest(site: Site, *, but: Host | None = None) -> Host:
 
 def test_machines_outlive_two_dead_nodes_and_a_split(site: Site) -> None:
     # A node that is slow to answer is passed over.
-    assert len(set(site.places().values())) >= 3
+    assert len(set(site.places().values())) >= len(site.machines) - 1
 
     # The first is the others' only seed, holds the authority, and mostly leads.
     dead = [site.hosts[0], busiest(site, but=site.hosts[0])]
@@ -118,7 +118,9 @@ def test_fault_after_fault(site: Site) -> None:
                 time.sleep(chance.uniform(8, 13))
             else:
                 site.until_counting(site.without(hosts))
-                told += f": guests write elsewhere {time.monotonic() - began:.1f} s after its heartbeat"
+                told += (
+                    f": guests write elsewhere {time.monotonic() - began:.1f} s after its heartbeat"
+                )
         print(f"{told}, load {os.getloadavg()[0]:.1f}")
         site.until_whole()
         site.until_voting(5)
