@@ -22,7 +22,7 @@ SUBJECTS = {
     "amst-wan": "AMST on wide-area paths, its controller against fixed numbers of streams",
     "database": "the database component against the bare driver of its engine",
     "cache": "the cache component: hits in memory, Redis against the bare driver, invalidations",
-    "state": "the state that nodes share, in etcd, against a bare client of the same members",
+    "state": "the state that nodes share, against a bare client of etcd and against Serf",
     "hde": "encoding: an adaptive node against each codec alone and zstd --adapt, by data and link",
     "vm": "virtual machines: a start against bare QEMU, a long list, restarts of the node under them",
     "migrate": "a running guest between two nodes, against the ways in which QEMU moves it by itself",

@@ -35,6 +35,8 @@ class Site:
     number: int = 0
     settings: Mapping[str, str] = field(default_factory=dict)
     """Configuration keys and what they are set to."""
+    module: tuple[str, ...] = ("novacron.boot",)
+    """What is run, with its own first arguments."""
 
 
 class LabNode:
@@ -71,7 +73,7 @@ class LabNode:
             **site.settings,
         }
         self._ready_file = root / "ready.json"
-        command = python("-m", "novacron.boot", "--config", str(root / "node.json"))
+        command = python("-m", *site.module, "--config", str(root / "node.json"))
         command += ["--ready-file", str(self._ready_file)]
         for key_name, value in settings.items():
             command += ["--set", f"{key_name}={value}"]

@@ -1,21 +1,28 @@
-"""The state that nodes share: changes in three members of etcd, against a bare client of the same members.
+"""The state that nodes share: Raft against a bare client of etcd, gossip against Serf, and gossip simulated.
 
-Both write to the same member. Ours also finds out whether a change that was not answered was made, for which
-each change has a second, small key with it.
+Both clients of etcd write to the same of three members. Ours also finds out whether a change that was not answered
+was made, for which each change has a second, small key with it.
 """
 
 from __future__ import annotations
 
 import argparse
+import shutil
 from pathlib import Path
 from typing import Any
 
+from bench import state_gossip
 from bench.harness import BenchError, interleaved, run_worker, say
+from bench.lab.netns import obstacle
 from bench.series import Series
 from bench.servers.etcd import EtcdCluster
+from bench.state_simulation import simulate
 
 _WARM_UP = 1
 _SUBJECTS = ("bare", "raft")
+_PARTS = ("raft", "gossip", "simulated")
+_SIMULATED = {100: 30, 1_000: 10, 10_000: 3}
+"""Nodes, and changes among them."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -29,9 +36,34 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--bytes", type=int, default=2048, help="size of each value (default: 2048)"
     )
+    parser.add_argument("--nodes", type=int, default=8, help="that gossip, 2 to 32 (default: 8)")
+    parser.add_argument("--changes", type=int, default=100, help="that go by gossip (default: 100)")
+    parser.add_argument("--only", choices=_PARTS, help="measure this part alone")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if not 2 <= args.nodes <= 32 or args.changes < 1:
+        raise BenchError("--nodes must be 2 to 32, and --changes positive")
+    parts = (args.only,) if args.only else _PARTS
+    result = _raft(args) if "raft" in parts else {}
+    if "gossip" in parts:
+        why = obstacle() if shutil.which("serf") else "Serf is missing (apt-get install serf)"
+        if why is None:
+            result["gossip"] = state_gossip.measure(args.nodes, args.changes)
+        elif args.only:
+            raise BenchError(why)
+        else:
+            say(f"gossip is not measured: {why}\n")
+    if "simulated" in parts:
+        result["simulated"] = [
+            simulate(nodes, loss, min(changes, args.changes))
+            for nodes, changes in _SIMULATED.items()
+            for loss in (0.0, 0.2)
+        ]
+    return result
+
+
+def _raft(args: argparse.Namespace) -> dict[str, Any]:
     if args.rounds < 1 or args.seconds <= 0 or args.writers < 1 or args.bytes < 1:
         raise BenchError("--rounds, --seconds, --writers and --bytes must be positive")
     series = Series(_WARM_UP)
@@ -76,7 +108,27 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     }
 
 
+def _spreading(result: dict[str, Any]) -> list[tuple[str, float, float]]:
+    """What was measured of gossip, with its p50 and p99."""
+    rows = []
+    if real := result.get("gossip"):
+        rows.append((f"{real['nodes']} nodes", real["all_p50"], real["all_p99"]))
+        rows.append((f"{real['nodes']} agents of Serf", real["serf_p50"], real["serf_p99"]))
+    return rows + [
+        (f"{row['nodes']:,} simulated, {row['loss']:.0%} lost", row["all_p50"], row["all_p99"])
+        for row in result.get("simulated", ())
+    ]
+
+
 def as_text(result: dict[str, Any]) -> str:
+    parts = [_raft_text(result)] if "raft" in result else []
+    if rows := _spreading(result):
+        lines = [f"{words:<28} {p50:8.3f} {p99:8.3f}" for words, p50, p99 in rows]
+        parts.append("\n".join([f"{'a change to all of':<28} {'p50 s':>8} {'p99 s':>8}", *lines]))
+    return "\n\n".join(parts)
+
+
+def _raft_text(result: dict[str, Any]) -> str:
     lines = [
         f"{result['writers']} writers of {result['bytes']} bytes, median of {result['rounds']} samples",
         "",
@@ -97,10 +149,11 @@ def as_text(result: dict[str, Any]) -> str:
 def plot(result: dict[str, Any], path: Path) -> None:
     from bench.plotting import save, subplots
 
-    figure, axes = subplots(1, 1, width=6.0, height=3.0)
-    axes.bar(
-        ["bare client", "state"],
-        [result["bare"]["rate"], result["raft"]["rate"]],
-    )
-    axes.set_ylabel("changes a second")
+    figure, (rates, times) = subplots(1, 2, width=11.0, height=3.0)
+    if "raft" in result:
+        rates.bar(["bare client", "state"], [result["bare"]["rate"], result["raft"]["rate"]])
+    rates.set_ylabel("changes a second")
+    for words, p50, _ in _spreading(result):
+        times.barh(words, p50)
+    times.set_xlabel("seconds until all have a change, median")
     save(figure, path, result["environment"])

@@ -27,8 +27,8 @@ def register(subparsers: Subparsers) -> None:
         "status",
         status,
         "who keeps the state, and what a lost node would mean",
-        "Show which nodes keep the shared state, which of them leads, why it is so, what the loss of\n"
-        "a node would mean now, and why the other nodes do not vote.",
+        "Show the mode and its reason, which nodes keep the shared state, which of them leads, what the\n"
+        "loss of a node would mean now, and why the other nodes do not vote.",
         [
             ("novacron cluster status", "at any node"),
             ("novacron cluster status --json | jq -r .leader", "for scripts"),
@@ -70,6 +70,8 @@ def status(args: argparse.Namespace) -> int:
 
 def _shown(answer: Mapping[str, Any]) -> str:
     lines = [f"{cell(answer.get('mode'))}: {cell(answer.get('why'))}"]
+    if answer.get("mode") == "gossip":
+        lines.append("This node takes over no machine: one comes here only by a migration.")
     if answer.get("loss"):
         lines.append(f"If a node is lost: {cell(answer['loss'])}.")
     if answer.get("next"):

@@ -198,6 +198,10 @@ class AcpSettings(Section):
 class AssSettings(Section):
     """Adaptive state synchronisation: where the state lies that the nodes share."""
 
+    mode: Literal["auto", "gossip"] = Field(
+        "auto",
+        description="auto: raft while a leader answers, else gossip. gossip, for a node far from the others: it is made no voter, and machines come to it and leave it by migration only.",
+    )
     voters: int = Field(
         3,
         ge=1,

@@ -81,6 +81,12 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
             f"{ass.voters} voters bear no more losses than {ass.voters - 1}",
             "1, 3 or 5",
         )
+    if ass.mode == "gossip" and ass.endpoints:
+        broken(
+            ("dwcp.ass.mode", "dwcp.ass.endpoints"),
+            "a node in gossip mode uses no etcd",
+            "auto, or no dwcp.ass.endpoints",
+        )
     for endpoint in ass.endpoints:
         if not re.fullmatch(r"https?://(\[[0-9A-Fa-f:.]+\]|[^:/\[\]\s]+):[0-9]{1,5}", endpoint):
             broken(("dwcp.ass.endpoints",), "it names no place", "http(s)://host:port of each")

@@ -141,6 +141,7 @@ class Orchestration(Announcer, ObservableComponent):
             nursery.start_soon(parts.usage.run)
             nursery.start_soon(parts.indexing.run)
             nursery.start_soon(self.neighbours.run)
+            nursery.start_soon(self._gossip)
             nursery.start_soon(self.rebalancing.run, self._settings.rebalance_after)
             with contextlib.suppress(NovaCronError):
                 # Without QEMU the node is healthy; who wants a machine is told.
@@ -164,6 +165,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._state,
             self._company,
         )
+        self._gossip = swarm.gossip
         self.host, self.neighbours = swarm.host, swarm.neighbours
         self.forwarder, self.placing = swarm.forwarder, swarm.placing
         self.rebalancing, self.drains = swarm.rebalancing, swarm.drains

@@ -44,6 +44,9 @@ class Swarm:
         company: Callable[[], Awaitable[None]] = trio.sleep_forever,
     ) -> None:
         self._opened = opened
+        self._events = parts.events
+        self._state = state
+        self._company = company
         self.host = OwnHost(own, parts, peers, settings.labels, mode)
         self.neighbours = Neighbours(own, peers, self._tell)
         self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks)
@@ -52,6 +55,17 @@ class Swarm:
         self.rebalancing = Rebalancing(parts, *known, settings.fill_to)
         self.drains = Drains(parts, self.host, self.neighbours, peers, settings.fill_to)
         self.failover = FailoverService(parts, self.host, self.neighbours, settings, state, company)
+
+    async def gossip(self) -> None:
+        """Tell the others what changes here, and hear what changes there."""
+        if self._state is None:
+            return
+        await self._company()
+        store = await self._state.store()
+        # Here: a node that is alone needs none of it.
+        from novacron.orchestration.hosts.reports import Reports
+
+        await Reports(store, self.neighbours, self._events, self._tell).run()
 
     async def _tell(self, asked: JsonObject) -> JsonObject:
         await self._opened()

@@ -34,6 +34,8 @@ def test_the_second_node_gets_a_copy_and_says_what_the_loss_of_the_first_means(
         assert "the voter on first runs" in second.run("cluster", "recover", fails=1)
         first.kill()
         wait_until(lambda: voters()["first"][1] == "does not answer", every=0.2)
+        wait_until(lambda: second.ask("cluster")["mode"] == "gossip", every=0.5)
+        assert second.run("cluster", "status").startswith("gossip: no leader has answered for 5 s")
         assert "Have one of first back" in second.run("cluster", "status")
         assert "--others-stay-off" in second.run("cluster", "recover", fails=1)
         said = second.run("cluster", "recover", "--others-stay-off")

@@ -1,12 +1,16 @@
 """What a node knows of the others, and where it finds a machine."""
 
 import time
+from types import SimpleNamespace
 
 import pytest
 import trio
 
+from novacron.cluster.state.gossip.store import GossipStore
+from novacron.orchestration.events import Events
 from novacron.orchestration.hosts import neighbours
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
+from novacron.orchestration.hosts.reports import Reports
 from novacron.orchestration.hosts.status import HostStatus, processor, read_host
 from novacron.orchestration.moving.peers import Node
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -32,6 +36,40 @@ class Host:
             return {"vms": [vm for vm in vms if is_meant(asked["find"], vm)]}
         told = {"host": HostStatus(self.name, self.name, "0.2.0").to_wire(), "number": 7}
         return told if asked.get("number") == 7 else {**told, "vms": vms}
+
+
+class GossipingHost(Host):
+    """One of the nodes in *hosts*, by their names, which report to each other."""
+
+    def __init__(self, board, hosts, name):
+        super().__init__(board, name)
+        self.hosts = hosts
+        self.events = Events()
+        self.store = GossipStore(name, self)
+
+    async def run(self):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.store.exchange.run)
+            nursery.start_soon(self.neighbours.run)
+            await Reports(self.store, self.neighbours, self.events, self.tell).run()
+
+    async def tell(self, asked):
+        return await super().tell(asked) | {"number": self.events.number}
+
+    def have(self, *names):
+        self.machines = {name: name for name in names}
+        self.events.publish("vm", "", "")
+
+    def nodes(self):
+        return [{"node_id": name} for name in self.hosts]
+
+    def session(self, other):
+        async def request(method, body, *, within):
+            host = self.hosts[other]
+            return await host.store.exchange.handlers[method](host.session(self.name), body)
+
+        peer = SimpleNamespace(max_frame_bytes=2**20)
+        return SimpleNamespace(node_id=other, peer=peer, request=request)
 
 
 @pytest.fixture
@@ -95,6 +133,51 @@ async def test_what_has_not_changed_is_not_told_again(board, autojump_clock):
     assert b.asked == [{}, {"number": 7}, {"number": 7}]
     [found] = a.neighbours.known()
     assert [vm["name"] for vm in found.machines] == ["db"]
+
+
+async def test_a_node_that_reports_is_not_asked_and_one_of_a_release_before_is(
+    board, autojump_clock
+):
+    hosts, questions = {}, []
+    a, b = hosts["a"], hosts["b"] = [GossipingHost(board, hosts, name) for name in "ab"]
+    older = Host(board, "c", "mail")
+
+    async def known():
+        await trio.sleep(0.5)
+        return [(one.state, {vm["name"] for vm in one.machines}) for one in a.neighbours.known()]
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(a.run)
+        nursery.start_soon(b.run)
+        for names in ({f"vm{number}" for number in range(150)}, {"vm7", "db"}):
+            b.have(*names)
+            assert await known() == [("answers", names), ("answers", {"mail"})]
+        await trio.sleep(5)  # Until the tombstones are collected.
+        older.asked.clear()
+        board.passing = lambda *place: questions.append(place)
+        before = b.store.exchange.replica.versions()
+        await trio.sleep(2 * neighbours.EVERY)
+        assert questions.count(("host.read", "request")) == len(older.asked) == 4
+        assert b.store.exchange.replica.versions() == before
+        # What comes by way of others is no sign that it would answer.
+        board.nodes["a"].sees = dict
+        b.have("web")
+        assert (await known())[0] == ("silent", {"web"})
+        nursery.cancel_scope.cancel()
+
+
+async def test_of_an_answer_and_a_report_the_newer_counts(board, autojump_clock):
+    a, b, slow = Host(board, "a"), Host(board, "b", "db"), Host(board, "c")
+    empty = await b.tell({}) | {"vms": []}
+    await a.neighbours.look()
+    a.neighbours.hear("b", empty | {"number": 6})
+    assert a.neighbours.known()[0].machines
+    slow.hangs = True
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(a.neighbours.look)
+        await trio.sleep(neighbours.PATIENCE / 2)
+        a.neighbours.hear("b", empty | {"number": 8})
+    assert not a.neighbours.known()[0].machines
 
 
 async def test_a_node_that_has_just_started_hears_from_others_of_one_that_is_gone(board):

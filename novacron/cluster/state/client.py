@@ -21,6 +21,7 @@ from novacron.cluster.state.store import (
     Put,
     Reads,
     Revision,
+    StateStore,
     check_commit,
     check_key,
 )
@@ -30,7 +31,7 @@ UNWATCHED: Final = 10.0
 """Seconds without anybody to watch after which a watch says so."""
 
 
-class StateClient:
+class StateClient(StateStore):
     """
     Args:
       name: Of this node: its changes are known by it, so no two clients may have the same.
@@ -91,17 +92,6 @@ class StateClient:
             raise StateAwayError(f"{engine.name} is behind what this node has seen")
 
     # --- Changing ----------------------------------------------------------------------------------
-
-    async def put(self, key: str, value: bytes, *, within: float = WITHIN) -> Revision:
-        return await self._always(Put(key, value), within)
-
-    async def delete(self, key: str, *, within: float = WITHIN) -> Revision:
-        return await self._always(Delete(key), within)
-
-    async def _always(self, change: Put | Delete, within: float) -> Revision:
-        revision = await self.commit((), (change,), within=within)
-        assert revision is not None, "a change that expects nothing is not refused"
-        return revision
 
     async def commit(
         self,

@@ -32,7 +32,15 @@ if TYPE_CHECKING:
     from novacron.cluster.state.service import Service
     from novacron.cluster.state.store import StateStore
 
-_METHODS: Final = ("state.about", "state.read", "state.write", "state.watch", "state.seat")
+_METHODS: Final = (
+    "state.about",
+    "state.read",
+    "state.write",
+    "state.watch",
+    "state.seat",
+    "state.gossip",
+    "state.rest",
+)
 """What other nodes may ask for; :mod:`novacron.cluster.state.messages` says what each is."""
 
 
@@ -101,6 +109,7 @@ class State(Announcer, ObservableComponent):
         from novacron.cluster.state.voters.recovery import recover
 
         await recover(service, others_stay_off=others_stay_off)
+        await service.mode.leave_gossip()
         return await self.describe()
 
     async def _run(self) -> None:

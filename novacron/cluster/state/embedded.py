@@ -13,8 +13,8 @@ from typing import ClassVar, Final, TypeVar
 import trio
 
 from novacron.cluster.state.engine import PAGE, Commit, Outcome, Page, Ticket, next_epoch
-from novacron.cluster.state.errors import StateAwayError, StateCompactedError, StateFullError
-from novacron.cluster.state.store import Change, Delete, Entry, Expect, Put, Revision
+from novacron.cluster.state.errors import StateAwayError, StateFullError
+from novacron.cluster.state.store import Change, Delete, Entry, Expect, Put, Revision, compacted
 from novacron.data_directory import DataDirectory
 from novacron.database.sqlite.host_file import HostFile
 from novacron.database.store import DatabaseFullError, DatabaseUnavailableError
@@ -167,11 +167,7 @@ COMMIT;
         def work(raw: sqlite3.Connection) -> tuple[list[Change], Revision]:
             head = _present(raw)
             if after.epoch != head.epoch or after.number < head.compacted:
-                raise StateCompactedError(
-                    f"cannot watch {prefix} from {after.epoch}.{after.number}",
-                    why="the changes since then are not kept",
-                    remedy="list anew, and watch from there",
-                )
+                raise compacted(prefix, after)
             rows = raw.execute(
                 "SELECT key, value, number FROM change WHERE number > ? AND key >= ? AND key < ?"
                 " ORDER BY number",

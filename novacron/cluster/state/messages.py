@@ -5,6 +5,7 @@
 ``state.write``   a commit, with the ticket that keeps it from being made twice
 ``state.watch``   changes after a revision; waits for them for a while
 ``state.seat``    to a node that is to keep the state from now on, or no more
+``state.gossip``  a digest, versions or deltas of the nodes' own records; ``state.rest`` fetches what a frame cannot hold
 
 An answer has ``error`` where the call failed. Keys that are not known are a newer release's.
 """
@@ -30,6 +31,8 @@ READ: Final = "state.read"
 WRITE: Final = "state.write"
 WATCH: Final = "state.watch"
 SEAT: Final = "state.seat"
+GOSSIP: Final = "state.gossip"
+REST: Final = "state.rest"
 
 FULL: Final = 640 * 1024
 """Bytes of values after which an answer ends: with one more it still fits a frame."""

@@ -16,6 +16,8 @@ from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.etcd.access import outside_members
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
+from novacron.cluster.state.gossip.store import GossipStore
+from novacron.cluster.state.hybrid import HybridStore
 from novacron.cluster.state.keepers import KeeperList
 from novacron.cluster.state.messages import (
     ABOUT,
@@ -30,6 +32,7 @@ from novacron.cluster.state.messages import (
     pack,
     unpack,
 )
+from novacron.cluster.state.mode import CHOSEN, Mode
 from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.serving import Serving
 from novacron.cluster.state.voters.ability import Abilities, Ability
@@ -85,7 +88,10 @@ class Service:
         """Ways to an etcd that the nodes do not run."""
         self._remote: dict[str, RemoteEngine] = {}
         self._local = EtcdEngine(self.voter.member)
-        self.store = StateClient(node_id, self.engines)
+        decided = StateClient(node_id, self.engines)
+        self._gossip = GossipStore(node_id, network)
+        self.mode = Mode(decided, self._gossip, chosen=settings.mode == "gossip")
+        self.store = HybridStore(decided, self._gossip, self.mode)
         self.keepers = KeeperList(
             directory.state / "keepers.json",
             security.certificates.cluster_hashes()[0],
@@ -93,13 +99,14 @@ class Service:
             self.about,
         )
         self.serving = Serving(self._own_engine)
-        self.growth = Growth(node_id, network, self.keepers, self, self.store, settings.voters)
+        self.growth = Growth(node_id, network, self.keepers, self, decided, settings.voters)
         self.handlers: Mapping[str, RequestHandler] = {
             ABOUT: self.keepers.hear,
             READ: self.serving.read,
             WRITE: self.serving.write,
             WATCH: self.serving.watch,
             SEAT: self.take_seat,
+            **self._gossip.exchange.handlers,
         }
         self._serves = False
         self._idle_since: float | None = None
@@ -191,9 +198,12 @@ class Service:
             logger.warning("the state of the cluster that this node has left lies in %s", kept)
 
     async def run(self) -> None:
-        if self.outside:
-            await self._begin_outside()
-            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._gossip.exchange.run)
+            nursery.start_soon(self.mode.run)
+            await (self._begin_outside() if self.outside else self._keep())
+
+    async def _keep(self) -> None:
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -315,7 +325,7 @@ class Service:
             self.keepers.current,
             url,
             version,
-            why_not,
+            CHOSEN if self.mode.chosen else why_not,
             member,
             state,
             self.growth.leads,

@@ -17,8 +17,16 @@ REACHED_WITHIN = 1.0
 
 
 async def describe(service: Service) -> JsonObject:
-    if service.outside:
-        return await _outside(service)
+    view = await (_outside(service) if service.outside else _among_nodes(service))
+    if service.mode.why_gossip:
+        return {**view, "mode": "gossip", "why": service.mode.why_gossip}
+    if view["mode"] == "raft" and (others := await service.mode.others_in_gossip()):
+        names = ", ".join(sorted(map(service.name_of, others)))
+        return {**view, "mode": "hybrid", "why": f"{view['why']}; in gossip mode: {names}"}
+    return view
+
+
+async def _among_nodes(service: Service) -> JsonObject:
     rows = service.network.nodes()
     names = {row["node_id"]: row["name"] or row["node_id"][:8] for row in rows}
     keepers = service.keepers.current

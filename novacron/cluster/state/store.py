@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Final, Literal, Protocol, Self
 
-from novacron.cluster.state.errors import StateInvalidError
+from novacron.cluster.state.errors import StateCompactedError, StateInvalidError
 from novacron.record import Record
 
 Reads = Literal["linearizable", "eventual"]
@@ -125,9 +125,11 @@ class StateStore(Protocol):
         """All keys that begin with *prefix*, as they were at one moment."""
         ...
 
-    async def put(self, key: str, value: bytes, *, within: float = WITHIN) -> Revision: ...
+    async def put(self, key: str, value: bytes, *, within: float = WITHIN) -> Revision:
+        return _made(await self.commit((), (Put(key, value),), within=within))
 
-    async def delete(self, key: str, *, within: float = WITHIN) -> Revision: ...
+    async def delete(self, key: str, *, within: float = WITHIN) -> Revision:
+        return _made(await self.commit((), (Delete(key),), within=within))
 
     async def commit(
         self,
@@ -148,6 +150,19 @@ class StateStore(Protocol):
     def watch(self, prefix: str, after: Revision) -> Watch:
         """Changes of keys that begin with *prefix*, made after the revision *after*."""
         ...
+
+
+def _made(revision: Revision | None) -> Revision:
+    assert revision is not None, "a change that expects nothing is not refused"
+    return revision
+
+
+def compacted(prefix: str, after: Revision) -> StateCompactedError:
+    return StateCompactedError(
+        f"cannot watch {prefix} from {after.epoch}.{after.number}",
+        why="the changes since then are not kept",
+        remedy="list anew, and watch from there",
+    )
 
 
 def check_key(key: str) -> None:

@@ -138,6 +138,8 @@ def why_not(service: Service) -> str:
     """Why the cluster's state would not outlive a node; empty: it would."""
     if service.outside:
         return ""
+    if service.mode.chosen:
+        return service.mode.why_gossip
     keepers = service.keepers.current
     count = len(keepers.nodes) if keepers is not None else 0
     if keepers is not None and keepers.engine == "etcd" and count >= KEEPERS:

@@ -1,7 +1,7 @@
 """The other hosts of the cluster, and where a machine is.
 
-The node that a machine is on is the truth about it. So the others are asked when it matters; what they
-said last is kept for when they do not answer.
+The node that a machine is on is the truth about it. So the others are asked when it matters. In between, and when
+they do not answer, their reports count, which come by gossip; nodes that send none are asked now and then.
 """
 
 from __future__ import annotations
@@ -89,16 +89,44 @@ class Neighbours:
         self._peers = peers
         self._tell = tell
         self._known: dict[str, Neighbour] = {}
+        self._reports: dict[str, JsonObject] = {}
+        """The last of each node that has come by gossip."""
         peers.answer(HOST_READ, self._answer)
 
     async def run(self) -> None:
         """Keep in mind what the others are like."""
         while True:
-            await self._look(LONG_PATIENCE, {id: one.number for id, one in self._known.items()})
+            seen = self._peers.sees()
+            questions: dict[str, JsonObject] = {}
+            for one in self.known():
+                id = one.node.id
+                reported = self._reports.get(id, {}).get("number")
+                if one.state == "answers" and id in seen and reported == one.number:
+                    self._known[id] = one._replace(heard_at=time.time())
+                else:
+                    questions[id] = {"number": one.number} if one.number else {}
+            await self._look(LONG_PATIENCE, questions)
             await trio.sleep(EVERY)
 
+    def hear(self, id: str, report: JsonObject | None) -> None:
+        """Take what a node says of itself unasked, perhaps by way of others; None: it says nothing any more."""
+        node = next((node for node in self._peers.all() if node.id == id), None)
+        if report is None or node is None:
+            self._reports.pop(id, None)
+            return
+        self._reports[id] = report
+        before = self._known.get(id, Neighbour(node, "silent"))
+        if report["number"] < before.number:
+            # An answer was quicker.
+            return
+        one = self._judged(node, report)
+        if id not in self._peers.sees():
+            why = before.why or "there is no session with it"
+            one = one._replace(state="silent", why=why, heard_at=before.heard_at)
+        self._known[id] = one
+
     def known(self) -> Sequence[Neighbour]:
-        """The others as they were when they were asked last, by name. Waits for nobody."""
+        """The others as they were heard of last, by name. Waits for nobody."""
         found = [
             self._known.get(node.id, Neighbour(node, "silent", "it was not asked yet"))
             for node in self._peers.all()
@@ -115,20 +143,24 @@ class Neighbours:
 
     async def look(self, patience: float = PATIENCE) -> Sequence[Neighbour]:
         """The same once all have answered, or *patience* is over."""
-        await self._look(patience, {})
+        await self._look(patience, {node.id: {} for node in self._peers.all()})
         return self.known()
 
-    async def _look(self, patience: float, numbers: Mapping[str, int]) -> None:
-        questions = {
-            node.id: {"number": numbers[node.id]} if numbers.get(node.id) else {}
-            for node in self._peers.all()
-        }
+    async def _look(self, patience: float, questions: Mapping[str, JsonObject]) -> None:
+        earlier = dict(self._reports)
         answers = await self._ask_all(questions, patience)
         self._known = {
             node.id: self._judged(node, answers[node.id])
-            for node in self._peers.all()
             if node.id in answers
+            else self._known[node.id]._replace(node=node)
+            for node in self._peers.all()
+            if node.id in answers or node.id in self._known
         }
+        for id, one in self._known.items():
+            # What has come while the slowest was waited for may be newer than an answer.
+            report = self._reports.get(id)
+            if report and report is not earlier.get(id) and report["number"] > one.number:
+                self.hear(id, report)
         states = Counter(one.state for one in self._known.values())
         for state, status in STATUS.items():
             NODES.set(states[state], status)
@@ -168,11 +200,10 @@ class Neighbours:
                 for told in answer["about"] if isinstance(answer, dict) else ():
                     one = self._known.get(told["id"])
                     if one is not None and float(told["heard_at"]) > (one.heard_at or 0.0):
-                        self._known[one.node.id] = one._replace(
-                            heard_at=float(told["heard_at"]),
-                            host=read_host(told["host"]),
-                            machines=_machines(told["vms"]),
-                        )
+                        if one.node.id not in self._reports:
+                            host, machines = read_host(told["host"]), _machines(told["vms"])
+                            one = one._replace(host=host, machines=machines)
+                        self._known[one.node.id] = one._replace(heard_at=float(told["heard_at"]))
 
     async def _answer(self, node: str, asked: JsonObject) -> JsonObject:
         if "about" not in asked:

@@ -16,9 +16,9 @@ from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import RequestFailedError
+from novacron.network.fragments import Fragments, room
 from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
 from novacron.orchestration.moving import messages
-from novacron.protocol.events import ConnectionLostError
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm import errors
@@ -37,8 +37,6 @@ LONG: Final = frozenset({"host.read", "operation.call", "operation.stream"})
 nothing compressed."""
 UNANSWERED: Final = 2.5
 """Ping intervals without a word after which a node is not seen any more."""
-_ROOM: Final = 1024
-"""Bytes of a frame that are not the message's."""
 KINDS = {
     kind.code: kind
     for kind in vars(errors).values()
@@ -102,9 +100,9 @@ class NodePeers:
     def __init__(self, network: Network, dwcp: Dwcp | None) -> None:
         self._network = network
         self._dwcp = dwcp
-        self._fragments = messages.Fragments()
+        self._fragments = Fragments(REST)
         network.remove_handler(REST)
-        network.register_handler(REST, self._tell_rest)
+        network.register_handler(REST, self._fragments.tell_rest)
 
     async def find(self, reference: str) -> Node:
         try:
@@ -135,36 +133,17 @@ class NodePeers:
                     remedy="upgrade it, or try again in a moment",
                 ) from exc
             raise
-        return raised(messages.decode(await self._whole(session, said, within)))
+        return raised(messages.decode(await self._fragments.whole(session, said, within)))
 
     def _packed(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
-        assert session.peer is not None
-        most = session.peer.max_frame_bytes - _ROOM
         message = json.dumps(content).encode()
-        if method in LONG or len(message) > most:
+        if method in LONG or len(message) > room(session):
             message = messages.encode(content)
-        return self._fragments.first(session.node_id, message, most)
-
-    async def _whole(self, session: PeerSession, message: bytes, within: float) -> bytes:
-        """With what the other node still has of it. Raises NetworkError: it has that no more."""
-        first = messages.first_fragment(message)
-        if first is None:
-            return message
-        found = bytearray(first.content)
-        while len(found) < min(first.length, messages.MOST):
-            more = await session.request(REST, first.next(len(found)), within=within)
-            if not more:
-                raise ConnectionLostError("only the beginning of a message came")
-            found += more
-        return bytes(found)
-
-    async def _tell_rest(self, session: PeerSession, body: bytes) -> bytes:
-        assert session.peer is not None
-        return self._fragments.more(session.node_id, body, session.peer.max_frame_bytes - _ROOM)
+        return self._fragments.first(session, message)
 
     def answer(self, method: str, handler: Answer) -> None:
         async def serve(session: PeerSession, body: bytes) -> bytes:
-            asked = messages.decode(await self._whole(session, body, WITHIN))
+            asked = messages.decode(await self._fragments.whole(session, body, WITHIN))
             said = await answered(handler, session.node_id, asked)
             return self._packed(session, method, said)
 

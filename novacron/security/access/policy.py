@@ -120,6 +120,8 @@ RULES: dict[str, Rule] = {
     "state.read": Rule(None, node=True),
     "state.write": Rule(None, node=True),
     "state.watch": Rule(None, node=True),
+    "state.gossip": Rule(None, node=True),
+    "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
     # Which cached values have changed: whoever says so has them made anew.
     "cache.changed": Rule(None, node=True),

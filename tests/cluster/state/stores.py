@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import cast
 
 import trio
@@ -15,11 +16,15 @@ from novacron.cluster.state.engine import Engine
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
+from novacron.cluster.state.gossip.store import GossipStore
 from novacron.cluster.state.messages import READ, WATCH, WRITE
 from novacron.cluster.state.remote import RemoteEngine, Sessions
 from novacron.cluster.state.serving import Serving
 from novacron.config.schema import NetworkSettings
+from novacron.network import Network
 from novacron.network.session import PeerSession
+from tests.network.authority import Authority, Certificates, node_id
+from tests.network.conftest import Node, until
 
 FRAME = NetworkSettings().max_frame_bytes
 """The largest that nodes say to each other."""
@@ -61,3 +66,25 @@ async def etcd_store(etcd: EtcdCluster) -> AsyncIterator[StateClient]:
     finally:
         for member in members:
             await member.aclose()
+
+
+@asynccontextmanager
+async def gossiping(
+    root: Path, count: int, **settings: int
+) -> AsyncIterator[tuple[list[GossipStore], list[Network]]]:
+    """The stores of *count* nodes that know each other, and their networks."""
+    authority = Authority(root)
+    nodes = [Node(n, Certificates(authority, node_id(n)), **settings) for n in range(1, count + 1)]
+    stores = [GossipStore(node.id, node.network) for node in nodes]
+    async with trio.open_nursery() as nursery:
+        for number, (node, store) in enumerate(zip(nodes, stores, strict=True)):
+            for method, handler in store.exchange.handlers.items():
+                node.network.register_handler(method, handler)
+            await node.start(nursery)
+            for other in nodes[:number]:
+                await node.network.reach(other.address)
+        await until(lambda: all(len(store.exchange.connected()) == count - 1 for store in stores))
+        for store in stores:
+            nursery.start_soon(store.exchange.run)
+        yield stores, [node.network for node in nodes]
+        nursery.cancel_scope.cancel()

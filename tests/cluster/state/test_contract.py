@@ -18,13 +18,17 @@ from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
+from novacron.cluster.state.gossip.store import PREFIX, prefix_of
+from novacron.cluster.state.hybrid import HybridStore
 from novacron.cluster.state.messages import pack, unpack
+from novacron.cluster.state.mode import Mode
 from novacron.cluster.state.serving import Serving
 from novacron.cluster.state.store import StateStore
 from novacron.data_directory import DataDirectory
 from novacron.network.session import PeerSession
-from tests.cluster.state.stores import asking, etcd_store
+from tests.cluster.state.stores import asking, etcd_store, gossiping
 from tests.contracts.check_state import CASES, Case
+from tests.network.authority import node_id
 
 Opener = Callable[[Path, EtcdCluster], AbstractAsyncContextManager[StateStore]]
 
@@ -63,11 +67,29 @@ async def remote_raft(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore
     await member.aclose()
 
 
+@asynccontextmanager
+async def gossip(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore]:
+    """And whatever a case leaves, another node has as well."""
+    async with gossiping(root, 2) as (stores, _):
+        yield stores[0]
+        here, there = [(await store.list(PREFIX)).entries for store in stores]
+        assert [entry[:2] for entry in here] == [entry[:2] for entry in there]
+
+
+@asynccontextmanager
+async def hybrid(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore]:
+    async with etcd_store(etcd) as decided, gossiping(root, 1) as ([records], _):
+        yield HybridStore(decided, records, Mode(decided, records))
+
+
 ENGINES: dict[str, Opener] = {
     "embedded": embedded,
     "raft": raft,
     "remote": remote,
     "remote_raft": remote_raft,
+    "gossip": gossip,
+    "hybrid_raft": hybrid,
+    "hybrid_gossip": hybrid,
 }
 
 
@@ -98,4 +120,5 @@ async def test_a_node_that_stops_lets_those_go_who_wait_for_changes(tmp_path: Pa
 @pytest.mark.parametrize("engine", ENGINES)
 async def test_contract(engine: str, case: Case, tmp_path: Path, etcd: EtcdCluster) -> None:
     async with ENGINES[engine](tmp_path, etcd) as store:
-        await case(store, f"{uuid.uuid4()}/")
+        own = prefix_of(node_id(1)) if engine.endswith("gossip") else ""
+        await case(store, f"{own}{uuid.uuid4()}/")

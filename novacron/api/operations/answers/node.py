@@ -223,7 +223,9 @@ class OtherNode(Answer):
 class ClusterView(Answer):
     """Who keeps the state that the nodes share."""
 
-    mode: Literal["embedded", "raft", "unknown"]
+    mode: Literal["embedded", "raft", "hybrid", "gossip", "unknown"] = Field(
+        description="gossip: this node reaches no leader, or is set so. hybrid: it reaches one, and a node that is in gossip mode."
+    )
     why: str
     leader: str | None = Field(description="Name of the node that leads; null where none does.")
     voters: list[VoterView]

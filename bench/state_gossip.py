@@ -1,0 +1,176 @@
+"""How long a change takes to all nodes: whole nodes, and as many agents of Serf, in one network namespace.
+
+A node is cordoned with a new reason over REST; an agent is given a new tag over its RPC port. The time runs from
+before that request until the last of the others has it.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import os
+import random
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import trio
+
+from bench.harness import BenchError, interleaved, percentile, say
+from bench.lab.netns import Lab, Namespace
+from bench.lab_nodes import Site, nodes
+from bench.processes import program
+
+_HOST = "127.0.0.1"
+_SERF_PORT = 17000
+_DEADLINE = 180.0
+"""Seconds; an agent of Serf that was missed waits for one of its full exchanges, which come every 30."""
+_WARM_UP = 2
+_PAUSE = (0.25, 0.45)
+"""Seconds between two changes, at random: both act on timers."""
+
+Arrivals = dict[int, float]
+"""When a node heard of each change first, by the monotonic clock of the host."""
+
+
+class Listener(trio.abc.Instrument):
+    """In a node: notes when the reason of another node's cordon has come by gossip."""
+
+    def __init__(self, path: Path) -> None:
+        from novacron.orchestration.hosts.neighbours import Neighbours
+
+        hear = Neighbours.hear
+
+        def noting(self: Neighbours, id: str, report: Any) -> None:
+            hear(self, id, report)
+            if report is not None and report["host"]["reason"]:
+                with path.open("a") as file:
+                    file.write(f"{report['host']['reason']} {time.monotonic()}\n")
+
+        path.touch()
+        Neighbours.hear = noting  # type: ignore[method-assign]
+
+
+def _noted(path: Path) -> Arrivals:
+    rows = [line.split() for line in path.read_text().split("\n")[:-1]]
+    return {int(change): float(at) for change, at in reversed(rows)}
+
+
+class _Agent:
+    """Of Serf, with its profile for a LAN and encryption. It ends with its namespace."""
+
+    def __init__(self, namespace: Namespace, number: int, key: str) -> None:
+        port = _SERF_PORT + 2 * number
+        command = [program("serf", "serf"), "agent", f"-node={number}", f"-encrypt={key}"]
+        command += [f"-bind={_HOST}:{port}", f"-rpc-addr={_HOST}:{port + 1}"]
+        # With each before it: otherwise it may take a minute until all know all.
+        command += [f"-join={_HOST}:{other}" for other in range(_SERF_PORT, port, 2)]
+        namespace.spawn(command, stdout=subprocess.DEVNULL)
+        with namespace.entered():
+            self._socket = socket.socket()
+        _wait(lambda: self._socket.connect_ex((_HOST, port + 1)) == 0, "serf does not listen")
+        self.arrivals: Arrivals = {}
+        self._requests = 0
+        self.send("handshake", Version=1)
+        self.send("stream", Type="member-update")
+        self._reader = threading.Thread(target=self._read)
+        self._reader.start()
+
+    def send(self, command: str, **body: object) -> None:
+        self._requests += 1
+        head = {"Command": command, "Seq": self._requests}
+        self._socket.sendall(msgpack.packb(head) + msgpack.packb(body))
+
+    def _read(self) -> None:
+        with self._socket.makefile("rb", buffering=0) as stream, contextlib.suppress(OSError):
+            for said in msgpack.Unpacker(stream, raw=True):
+                for member in said.get(b"Members", ()):
+                    self.arrivals.setdefault(int(member[b"Tags"][b"change"]), time.monotonic())
+
+    def close(self) -> None:
+        self._socket.shutdown(socket.SHUT_RDWR)
+        self._reader.join()
+        self._socket.close()
+
+
+def _wait(condition: Callable[[], object], failure: str) -> None:
+    give_up = time.monotonic() + _DEADLINE
+    while not condition():
+        if time.monotonic() > give_up:
+            raise BenchError(failure)
+        time.sleep(0.1)
+
+
+def to_all(began: Sequence[float], arrivals: Sequence[Arrivals]) -> list[float]:
+    """Seconds of each change, which the nodes made in turn; infinite while one lacks it. A later change of the same
+    node stands for one that it has replaced."""
+    count, never = len(arrivals), float("inf")
+    return [
+        max(
+            min(heard.get(later, never) for later in range(change, len(began), count))
+            for node, heard in enumerate(arrivals)
+            if node != change % count
+        )
+        - at
+        for change, at in enumerate(began)
+    ]
+
+
+def measure(count: int, changes: int) -> dict[str, float]:
+    """Raises BenchError, LabError: Serf is not installed, or this is not root."""
+    with tempfile.TemporaryDirectory(prefix="novacron-gossip-") as directory, Lab() as lab:
+        namespace = lab.namespace("gossip")
+        key = base64.b64encode(os.urandom(32)).decode()
+        agents = [lab.enter(contextlib.closing(_Agent(namespace, n, key))) for n in range(count)]
+        files = [Path(directory, f"heard-{number}") for number in range(count)]
+        sites = [
+            Site(
+                namespace,
+                _HOST,
+                number,
+                {"network.seeds": f'["{_HOST}:7401"]'} if number else {},
+                ("bench.instrumented_node", f"{__name__}:Listener", str(file)),
+            )
+            for number, file in enumerate(files)
+        ]
+        ours = lab.enter(nodes(Path(directory), *sites))
+        _wait(
+            lambda: all(
+                [row["status"] for row in node.ask("cluster/nodes")["nodes"]] == ["up"] * count
+                for node in ours
+            ),
+            "the nodes do not find each other",
+        )
+        began: dict[str, list[float]] = {"all": [], "serf": []}
+
+        def change(subject: str) -> None:
+            number = len(began[subject])
+            began[subject].append(time.monotonic())
+            if subject == "serf":
+                agents[number % count].send("tags", Tags={"change": str(number)})
+            else:
+                ours[number % count].ask("node/cordon", {"reason": str(number)})
+                say(".")
+            time.sleep(random.uniform(*_PAUSE))
+
+        def seconds() -> dict[str, list[float]]:
+            return {
+                "all": to_all(began["all"], [_noted(file) for file in files]),
+                "serf": to_all(began["serf"], [agent.arrivals for agent in agents]),
+            }
+
+        interleaved([lambda: change("all"), lambda: change("serf")], changes, _WARM_UP)
+        say("\n")
+        _wait(lambda: max(map(max, seconds().values())) < _DEADLINE, "a change did not reach all")
+        figures = {
+            f"{subject}_p{share}": round(percentile(values[_WARM_UP:], share / 100), 3)
+            for subject, values in seconds().items()
+            for share in (50, 99)
+        }
+        return {"nodes": count, "changes": changes, **figures}

@@ -1,0 +1,88 @@
+"""The core of gossip on more nodes than a host can run: real replicas, simulated time and network."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+from collections.abc import Callable
+from functools import partial
+from random import Random
+
+from bench.harness import percentile
+from novacron.cluster.state.gossip.core import EVERY, GATHER, Changes, Members, Message, Replica
+
+DELAY = (0.005, 0.05)
+"""Seconds that a message takes, evenly spread."""
+
+
+class _Cluster:
+    def __init__(self, count: int, loss: float) -> None:
+        self.messages = 0
+        self._loss = loss
+        self._random = Random(count)
+        self._now = 0.0
+        self._due: list[tuple[float, int, Callable[[], None]]] = []
+        self._order = itertools.count()
+        self._reached = 0
+        self._push_from: dict[str, float] = {}
+        self._replicas: dict[str, Replica] = {}
+        members = Members(map(str, range(count)))
+        for id in members.ordered:
+            self._replicas[id] = Replica(id, 1, self._random, partial(self._changed, id))
+            self._replicas[id].set_members(members)
+            self._after(self._random.uniform(0, EVERY), partial(self._round, id))
+
+    def spread(self) -> float:
+        """Seconds until all have a change of one of them."""
+        began, self._reached = self._now, 0
+        self._random.choice(list(self._replicas.values())).write({"key": b"value"})
+        while self._reached < len(self._replicas):
+            self._now, _, act = heapq.heappop(self._due)
+            act()
+        return self._now - began
+
+    def _after(self, seconds: float, act: Callable[[], None]) -> None:
+        heapq.heappush(self._due, (self._now + seconds, next(self._order), act))
+
+    def _changed(self, id: str, owner: str, changes: Changes) -> None:
+        self._reached += 1
+        self._after(max(0.0, self._push_from.get(id, 0.0) - self._now), partial(self._push, id))
+
+    def _push(self, id: str) -> None:
+        self._push_from[id] = self._now + GATHER
+        peers, message = self._replicas[id].push()
+        for peer in peers:
+            self._send(self._request, id, peer, message)
+
+    def _round(self, id: str) -> None:
+        for peer in self._replicas[id].partners():
+            self._send(self._request, id, peer, self._replicas[id].opening())
+        self._after(EVERY, partial(self._round, id))
+
+    def _send(
+        self, take: Callable[[str, str, Message], None], source: str, target: str, message: Message
+    ) -> None:
+        self.messages += 1
+        if self._random.random() >= self._loss:
+            self._after(self._random.uniform(*DELAY), partial(take, source, target, message))
+
+    def _request(self, source: str, target: str, message: Message) -> None:
+        self._send(self._answer, target, source, self._replicas[target].answer(source, message))
+
+    def _answer(self, source: str, target: str, message: Message) -> None:
+        if (second := self._replicas[target].follow_up(source, message)) is not None:
+            self._send(self._request, target, source, second)
+
+
+def simulate(count: int, loss: float, changes: int) -> dict[str, float]:
+    """*changes* one after the other among *count* nodes that lose the share *loss* of their messages."""
+    cluster = _Cluster(count, loss)
+    seconds = [cluster.spread() for _ in range(changes)]
+    return {
+        "nodes": count,
+        "loss": loss,
+        "changes": changes,
+        "all_p50": round(percentile(seconds, 0.5), 3),
+        "all_p99": round(percentile(seconds, 0.99), 3),
+        "messages_per_node": round(cluster.messages / count / changes, 1),
+    }

@@ -1,0 +1,174 @@
+"""The records of all nodes as a :class:`~novacron.cluster.state.store.StateStore`.
+
+A key is ``gossip/OWNER/…``, and only the node with that id changes it. A ``linearizable`` read asks the owners
+first. Revisions count the changes in the order in which this node has learned of them: they mean nothing elsewhere.
+Records lie in memory, and an owner that starts writes its own anew.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final, Self
+
+import trio
+
+from novacron.cluster.state.errors import StateAwayError, StateInvalidError
+from novacron.cluster.state.gossip.core import Changes
+from novacron.cluster.state.gossip.exchange import Exchange
+from novacron.cluster.state.store import (
+    WITHIN,
+    Change,
+    Delete,
+    Entry,
+    Expect,
+    Listing,
+    Put,
+    Reads,
+    Revision,
+    StateStore,
+    check_commit,
+    check_key,
+    compacted,
+)
+from novacron.network import Network
+
+PREFIX: Final = "gossip/"
+KEPT: Final = 256
+"""Commits that can still be watched from. They hold old values, and a new list asks nobody."""
+
+
+def prefix_of(node: str) -> str:
+    """What the keys of that node begin with."""
+    return f"{PREFIX}{node}/"
+
+
+def owner_of(key: str) -> str:
+    return key.removeprefix(PREFIX).partition("/")[0]
+
+
+class GossipStore(StateStore):
+    def __init__(self, node: str, network: Network) -> None:
+        self.own = prefix_of(node)
+        self.exchange = Exchange(node, network, self._changed)
+        self._revision = Revision(self.exchange.epoch, 0)
+        self._entries: dict[str, dict[str, Entry]] = {}
+        """By owner and key."""
+        self._history: deque[Sequence[Change]] = deque(maxlen=KEPT)
+        self._watchers = trio.lowlevel.ParkingLot()
+
+    async def get(
+        self, key: str, reads: Reads = "linearizable", *, within: float = WITHIN
+    ) -> Entry | None:
+        check_key(key)
+        await self._catch_up(key, reads, within)
+        return self._entry(key)
+
+    async def list(
+        self, prefix: str, reads: Reads = "linearizable", *, within: float = WITHIN
+    ) -> Listing:
+        await self._catch_up(prefix, reads, within)
+        entries = (
+            entry
+            for owner, owned in self._entries.items()
+            if _concerns(prefix, owner)
+            for key, entry in owned.items()
+            if key.startswith(prefix)
+        )
+        return Listing(tuple(sorted(entries)), self._revision)
+
+    async def commit(
+        self,
+        expected: Sequence[Expect],
+        changes: Sequence[Put | Delete],
+        *,
+        within: float = WITHIN,
+    ) -> Revision | None:
+        check_commit(expected, changes)
+        for item in (*expected, *changes):
+            if not item.key.startswith(self.own):
+                raise StateInvalidError(
+                    f"{item.key} is no record of this node",
+                    why=f"a change by gossip takes only keys that begin with {self.own}",
+                )
+        await trio.lowlevel.checkpoint()
+        for key, revision in expected:
+            entry = self._entry(key)
+            if revision != (None if entry is None else entry.revision):
+                return None
+        self.exchange.replica.write(
+            {
+                change.key.removeprefix(self.own): change.value if isinstance(change, Put) else None
+                for change in changes
+            }
+        )
+        return self._revision
+
+    def watch(self, prefix: str, after: Revision) -> _Watch:
+        return _Watch(self, prefix, after)
+
+    async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
+        """Wait for a revision behind *after*; the changes up to it, perhaps none. Raises StateCompactedError."""
+        await trio.lowlevel.checkpoint()
+        while after == self._revision:
+            await self._watchers.park()
+        kept, behind = len(self._history), self._revision.number - after.number
+        if after.epoch != self._revision.epoch or not 0 < behind <= kept:
+            raise compacted(prefix, after)
+        commits = islice(self._history, kept - behind, None)
+        found = [change for commit in commits for change in commit if change.key.startswith(prefix)]
+        return found, self._revision
+
+    def _entry(self, key: str) -> Entry | None:
+        return self._entries.get(owner_of(key), {}).get(key)
+
+    async def _catch_up(self, prefix: str, reads: Reads, within: float) -> None:
+        await trio.lowlevel.checkpoint()
+        if reads == "eventual":
+            return
+        owners = [id for id in self.exchange.others() if _concerns(prefix, id)]
+        if failures := await self.exchange.merge(owners, within):
+            owner, why = min(failures.items())
+            raise StateAwayError(
+                f"cannot read {prefix} from its owner",
+                why=f"node {owner[:8]}: {why}",
+                remedy="`novacron nodes` says who sees that node",
+            )
+
+    def _changed(self, owner: str, changes: Changes) -> None:
+        revision = self._revision = Revision(self._revision.epoch, self._revision.number + 1)
+        made = [Change(prefix_of(owner) + key, value, revision) for key, value in changes.items()]
+        entries = self._entries.setdefault(owner, {})
+        for key, value, _ in made:
+            if value is None:
+                del entries[key]
+            else:
+                entries[key] = Entry(key, value, revision)
+        if not entries:
+            del self._entries[owner]
+        self._history.append(made)
+        self._watchers.unpark_all()
+
+
+def _concerns(prefix: str, owner: str) -> bool:
+    return prefix.startswith(prefix_of(owner)) or prefix_of(owner).startswith(prefix)
+
+
+class _Watch:
+    def __init__(self, store: GossipStore, prefix: str, after: Revision) -> None:
+        self.position = after
+        self._store = store
+        self._prefix = prefix
+
+    async def next(self) -> Sequence[Change]:
+        while True:
+            found, self.position = await self._store.changes(self._prefix, self.position)
+            if found:
+                return found
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *failure: object) -> None:
+        pass
