@@ -49,8 +49,9 @@ class _Cluster:
         self._after(max(0.0, self._push_from.get(id, 0.0) - self._now), partial(self._push, id))
 
     def _push(self, id: str) -> None:
-        self._push_from[id] = self._now + GATHER
         peers, message = self._replicas[id].push()
+        if peers:
+            self._push_from[id] = self._now + GATHER
         for peer in peers:
             self._send(self._request, id, peer, message)
 

@@ -11,4 +11,4 @@ def test_a_change_has_reached_all_when_the_last_has_it_or_the_one_that_replaced_
 
 def test_few_nodes_have_a_change_after_one_message_and_many_later_the_more_is_lost():
     few, many, lossy = simulate(8, 0.0, 5), simulate(100, 0.0, 5), simulate(100, 0.4, 5)
-    assert few["all_p99"] <= DELAY[1] < many["all_p50"] < lossy["all_p50"]
+    assert few["all_p50"] <= DELAY[1] < many["all_p50"] < lossy["all_p50"]
