@@ -1,6 +1,6 @@
 """How long a change takes to all nodes: whole nodes, and as many agents of Serf, in one network namespace.
 
-A node is cordoned with a new reason over REST; an agent is given a new tag over its RPC port. The time runs from
+A node is cordoned with a new reason over REST; an agent is given an event over its RPC port. The time runs from
 before that request until the last of the others has it.
 """
 
@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-import msgpack
+import msgpack  # type: ignore[import-untyped]
 import trio
 
 from bench.harness import BenchError, interleaved, percentile, say
@@ -78,7 +78,8 @@ class _Agent:
         self.arrivals: Arrivals = {}
         self._requests = 0
         self.send("handshake", Version=1)
-        self.send("stream", Type="member-update")
+        # Not tags: an agent holds news of members back from its clients for up to three seconds.
+        self.send("stream", Type="user")
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
 
@@ -90,8 +91,8 @@ class _Agent:
     def _read(self) -> None:
         with self._socket.makefile("rb", buffering=0) as stream, contextlib.suppress(OSError):
             for said in msgpack.Unpacker(stream, raw=True):
-                for member in said.get(b"Members", ()):
-                    self.arrivals.setdefault(int(member[b"Tags"][b"change"]), time.monotonic())
+                if said.get(b"Event") == b"user":
+                    self.arrivals.setdefault(int(said[b"Name"]), time.monotonic())
 
     def close(self) -> None:
         self._socket.shutdown(socket.SHUT_RDWR)
@@ -153,7 +154,7 @@ def measure(count: int, changes: int) -> dict[str, float]:
             number = len(began[subject])
             began[subject].append(time.monotonic())
             if subject == "serf":
-                agents[number % count].send("tags", Tags={"change": str(number)})
+                agents[number % count].send("event", Name=str(number), Coalesce=False)
             else:
                 ours[number % count].ask("node/cordon", {"reason": str(number)})
                 say(".")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-import msgpack
+import msgpack  # type: ignore[import-untyped]
 
 from novacron.cluster.state.errors import StateInvalidError
 from novacron.cluster.state.gossip.core import Delta, Message, Row
