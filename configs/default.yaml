@@ -537,6 +537,10 @@ dwcp:
 
   # Adaptive state synchronisation: where the state lies that the nodes share.
   ass:
+    # auto: raft while a leader answers, else gossip. gossip, for a node far from the others: it
+    # is made no voter, and machines come to it and leave it by migration only.
+    # Accepts one of auto, gossip.
+    mode: auto
     # Most nodes that keep the state by an etcd of their own; half of them, rounded down, may be
     # lost. 1: it stays on the node that has it.
     # Accepts 1, 3 or 5.
