@@ -82,7 +82,9 @@ class Power:
         for id, process in found.items():
             machine = self._inventory.machines.get(id)
             ours = self._hypervisor.is_ours(process)
-            if machine is not None and (ours or machine.on_node_loss == "wait"):
+            # What moves between two nodes of one host has a QEMU at each: the other's is not to be ended.
+            moves = machine and machine.move and machine.move.state != "arrived"
+            if machine is not None and (ours or (machine.on_node_loss == "wait" and not moves)):
                 self._attend(self._hypervisor.adopt(machine, process))
             elif machine is not None:
                 # Another node of this host has taken it.
