@@ -10,6 +10,8 @@ struct nc_pages_counts {
     uint64_t made_batches;
     uint64_t written_batches;
     uint64_t found_pages;
+    uint64_t resent_pages;
+    uint64_t resent_wire_bytes;
 };
 
 struct nc_pages_images {

@@ -47,6 +47,8 @@ struct nc_pages_counts {
     uint64_t made_batches;
     uint64_t written_batches; /* of these */
     uint64_t found_pages;     /* that the other side has in an image */
+    uint64_t resent_pages;
+    uint64_t resent_wire_bytes; /* their share of the batches that they went in */
 };
 
 #define NC_PAGES_IMAGES 8

@@ -148,8 +148,16 @@ int nc_pages_begin(struct coder *c, uint64_t size)
 static void keep(struct coder *c, uint32_t page, const uint8_t *content)
 {
     uint8_t *known = &c->known[page];
+    /* On a wire that is faster than this host, memory for all pages costs more than sending some
+     * whole once more. */
+    bool wanted = *known & SENT || c->batch == NULL || !c->batch->hurried;
 
-    if (!(*known & PAID) && c->budget >= NC_PAGES_PAGE) {
+    if (*known & SENT && !c->resending) {
+        /* From now on they lie far apart, and the guest may stand still. */
+        (void)madvise(c->held, c->pages * NC_PAGES_PAGE, MADV_NOHUGEPAGE);
+        c->resending = true;
+    }
+    if (wanted && !(*known & PAID) && c->budget >= NC_PAGES_PAGE) {
         c->budget -= NC_PAGES_PAGE;
         *known |= PAID;
     }
@@ -236,6 +244,8 @@ int nc_pages_page(struct coder *c, uint32_t page, const uint8_t *content)
     } else if (put_found(c) != NC_ERR_OK) {
         return NC_ERR_CLOSED;
     }
+    if (again)
+        COUNT(c->counts->resent_pages, 1);
     if (c->known[page] & HELD) {
         size = nc_delta_encode(content, held, NC_PAGES_PAGE, difference, sizeof difference);
         if (size > 0 && size <= 4 && memcmp(content, held, NC_PAGES_PAGE) == 0) {
@@ -260,8 +270,10 @@ int nc_pages_page(struct coder *c, uint32_t page, const uint8_t *content)
         COUNT(c->counts->whole_pages, 1);
     }
     store32(place, page);
-    if (again)
+    if (again) {
         COUNT(c->counts->resent_bytes, size);
+        c->batch->resent += (size_t)(c->batch->plain + c->batch->filled - place) + 1;
+    }
     keep(c, page, content);
     return NC_ERR_OK;
 }

@@ -17,6 +17,8 @@
 struct batch {
     uint8_t *plain; /* BATCH_BYTES */
     size_t filled;
+    size_t resent; /* of these, for pages that were sent before */
+    bool hurried;  /* the wire waited even for what was not coded when this one was begun */
 };
 
 /* Batches on their way to the wire. Threads of its own code them, each whole ones, and write them
@@ -37,11 +39,12 @@ struct outbox {
     bool closing;
     int code; /* of the first write that failed */
     struct nc_err err;
-    size_t rung;         /* of the codecs */
+    size_t rung; /* of the codecs */
+    bool hurried;
     uint64_t looked;     /* batches that were sent when the codec was looked at */
     uint64_t looked_ns;  /* and when that was */
-    uint64_t writing_ns; /* since then */
-    uint64_t coding_ns;  /* of processors, since then */
+    unsigned int queued; /* batches since then that found the wire busy */
+    uint64_t coding_ns;  /* since then, with what coders waited for a processor */
     uint64_t free_ns;    /* when the limit lets the next byte go */
 };
 
@@ -55,6 +58,7 @@ struct coder {
     uint8_t *known;
     uint64_t pages;
     uint64_t budget;
+    bool resending;
     struct image_index *indexes[NC_PAGES_IMAGES];
     int images;
     const uint64_t *read_pages; /* see nc_pages.h */
@@ -65,6 +69,13 @@ struct coder {
     size_t found_count;
     int found_image;
 };
+
+/* Batches after which the codec is looked at. */
+#define CODEC_LOOK 8
+
+/* 1: a more thorough codec, -1: a quicker one, 0: the same. Of the last CODEC_LOOK batches `queued`
+ * found the wire busy; `coding` of the `coders` were at work on average. */
+int nc_pages_codec_step(unsigned int queued, double coding, unsigned int coders);
 
 int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_pages_counts *counts,
                          struct nc_err *err);

@@ -1,10 +1,12 @@
 #include "nc_pages_coder.h"
 
+#include <linux/sockios.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <unistd.h>
 
-/* Batches after which the codec is looked at. */
-#define LOOK 8
+/* Of CODEC_LOOK batches. Coders that end together queue behind each other on any wire. */
+#define FEW_QUEUED 5
 /* Sent at once where there is a limit. */
 #define PIECE ((size_t)1 << 16)
 
@@ -19,42 +21,57 @@ static const struct rung {
 #define FIRST_RUNG 3
 #define RUNGS (sizeof ladder / sizeof *ladder)
 
-static uint64_t processor_ns(void)
+int nc_pages_codec_step(unsigned int queued, double coding, unsigned int coders)
 {
-    struct timespec now;
-
-    (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-    return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
+    /* The next codec takes up to twice the time. */
+    if (queued == CODEC_LOOK && coding < coders / 3.0)
+        return 1;
+    /* Where coders have little to do,
+     * it is QEMU that the wire waits for, and a quicker codec would only cost bytes. */
+    return queued <= FEW_QUEUED && coding > 0.5 ? -1 : 0;
 }
 
-/* Where the wire holds up what is coded, more thorough; less where it waits for the coders, but not
- * where these wait for processors: fewer bytes are worth something then, too. */
 static void choose_codec(struct outbox *box)
 {
-    uint64_t now, passed;
+    uint64_t now;
+    int step;
 
-    if (box->sent - box->looked < LOOK)
+    if (box->sent - box->looked < CODEC_LOOK)
         return;
     now = now_ns();
-    passed = now - box->looked_ns;
-    if (box->writing_ns > passed / 4 && box->coding_ns < passed / 2 && box->rung + 1 < RUNGS)
+    step = nc_pages_codec_step(box->queued,
+                               (double)box->coding_ns / (double)(now - box->looked_ns + 1),
+                               box->size - SPARE_BATCHES);
+    if (step > 0 && box->rung + 1 < RUNGS)
         box->rung++;
-    else if (box->writing_ns < passed / 8 && box->coding_ns > passed / 2 && box->rung > 0)
+    else if (step < 0 && box->rung > 0)
         box->rung--;
+    box->hurried = box->rung == 0 && box->queued <= FEW_QUEUED;
     box->looked = box->sent;
     box->looked_ns = now;
-    box->writing_ns = 0;
+    box->queued = 0;
     box->coding_ns = 0;
+}
+
+/* Whether some of the batch before is still there. How long a write takes would not tell: on a
+ * fast link that is copying, and waiting for a processor. */
+static bool wire_is_busy(const struct outbox *box)
+{
+    int waiting = 0;
+
+    return box->free_ns > now_ns() || (ioctl(box->to, SIOCOUTQ, &waiting) == 0 && waiting > 0);
 }
 
 static int write_slowly(struct outbox *box, const uint8_t *data, size_t size, struct nc_err *err)
 {
+    /* No sleep is long: only a write notices that the move was cancelled. */
+    size_t most = box->limit / 10 < PIECE ? box->limit / 10 + 1 : PIECE;
     int code = NC_ERR_OK;
 
     if (box->limit == 0)
         return nc_pages_write(box->to, data, size, err);
     while (size > 0 && code == NC_ERR_OK) {
-        size_t piece = size < PIECE ? size : PIECE;
+        size_t piece = size < most ? size : most;
         uint64_t now = now_ns();
 
         if (box->free_ns > now) {
@@ -83,6 +100,7 @@ static int write_batch(struct outbox *box, int codec, const struct batch *batch,
     store32(header + 4, (uint32_t)batch->filled);
     store32(header + 8, (uint32_t)size);
     COUNT(box->counts->wire_bytes, BATCH_HEADER + size);
+    COUNT(box->counts->resent_wire_bytes, (BATCH_HEADER + size) * batch->resent / batch->filled);
     code = write_slowly(box, header, sizeof header, err);
     return code == NC_ERR_OK ? write_slowly(box, coded, size, err) : code;
 }
@@ -95,7 +113,7 @@ static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buf
     const struct rung *rung = &ladder[box->rung];
     const uint8_t *coded = buffer;
     struct nc_err err = {0};
-    uint64_t before = processor_ns();
+    uint64_t before = now_ns();
     size_t size = 0;
     int codec = rung->codec;
     int code;
@@ -110,17 +128,16 @@ static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buf
         coded = batch->plain;
         size = batch->filled;
     }
-    before = processor_ns() - before;
+    before = now_ns() - before;
     (void)pthread_mutex_lock(&box->lock);
     box->coding_ns += before;
     while (box->sent != number)
         (void)pthread_cond_wait(&box->changed, &box->lock);
     if (box->code == NC_ERR_OK) {
+        box->queued += wire_is_busy(box);
         (void)pthread_mutex_unlock(&box->lock);
-        before = now_ns();
         code = write_batch(box, codec, batch, coded, size, &err);
         (void)pthread_mutex_lock(&box->lock);
-        box->writing_ns += now_ns() - before;
         if (code != NC_ERR_OK) {
             box->code = code;
             box->err = err;
@@ -215,6 +232,8 @@ struct batch *nc_pages_outbox_next(struct outbox *box)
     if (box->code == NC_ERR_OK) {
         batch = &box->batches[box->made % box->size];
         batch->filled = 0;
+        batch->resent = 0;
+        batch->hurried = box->hurried;
     }
     (void)pthread_mutex_unlock(&box->lock);
     return batch;

@@ -70,6 +70,21 @@ static inline uint64_t now_ns(void)
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
+struct landing {
+    uint8_t *memory; /* to write to */
+    uint64_t size;
+    uint8_t *room; /* of addresses, in which that lies */
+    uint64_t huge; /* the last huge page that was written to */
+    uint64_t seen; /* pages of it */
+    unsigned int refusals;
+};
+
+/* The guest's `memory` is zeros afterwards. */
+void nc_pages_landing_open(struct landing *landing, uint8_t *memory, uint64_t size);
+void nc_pages_landing_close(struct landing *landing);
+/* This page is about to be written. Takes any number. */
+void nc_pages_landing_expect(struct landing *landing, uint32_t page);
+
 /* All of `size` bytes, whether the socket blocks or not. CLOSED: nobody reads any more. */
 int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *err);
 /* At least one byte, or none at the end. -1: nothing came for `patience` milliseconds, which may be

@@ -1,7 +1,6 @@
 #include "nc_pages_images.h"
 
 #include <stdlib.h>
-#include <sys/mman.h>
 
 #include "nc_codec.h"
 #include "nc_delta.h"
@@ -9,8 +8,7 @@
 struct receiver {
     int from;
     int to;
-    uint8_t *memory;
-    uint64_t size;
+    struct landing landing;
     uint64_t pages; /* 0 until the sender has said how many there are */
     struct nc_pages_counts *counts;
     struct nc_err *err;
@@ -38,7 +36,8 @@ static int tell_again(struct receiver *r, uint32_t page)
     code = nc_pages_write(r->to, head, sizeof head, r->err);
     if (code != NC_ERR_OK)
         return code;
-    return nc_pages_write(r->to, r->memory + (uint64_t)page * NC_PAGES_PAGE, NC_PAGES_PAGE, r->err);
+    return nc_pages_write(r->to, r->landing.memory + (uint64_t)page * NC_PAGES_PAGE, NC_PAGES_PAGE,
+                          r->err);
 }
 
 /* An instruction about a page, of which `left` bytes follow; *ret_used of them are its own. */
@@ -52,7 +51,7 @@ static int change_page(struct receiver *r, uint8_t kind, const uint8_t *data, si
     if (left < 4 || load32(data) >= r->pages)
         return refuse(r, "a page lies behind the memory's end");
     page = load32(data);
-    place = r->memory + (uint64_t)page * NC_PAGES_PAGE;
+    place = r->landing.memory + (uint64_t)page * NC_PAGES_PAGE;
     data += 4;
     left -= 4;
     *ret_used = 4;
@@ -64,6 +63,7 @@ static int change_page(struct receiver *r, uint8_t kind, const uint8_t *data, si
     case WHOLE:
         if (left < NC_PAGES_PAGE)
             break;
+        nc_pages_landing_expect(&r->landing, page);
         memcpy(place, data, NC_PAGES_PAGE);
         *ret_used += NC_PAGES_PAGE;
         COUNT(r->counts->whole_pages, 1);
@@ -106,7 +106,9 @@ static int use_image(struct receiver *r, uint8_t kind, const uint8_t *data, size
     *ret_used = 3 + count * FOUND_BYTES;
     if (count > FOUND_MOST || left < *ret_used)
         return refuse(r, "an instruction has no end");
-    code = nc_pages_source_copy(source, data + 3, count, r->memory, r->pages, r->err);
+    for (size_t i = 0; i < count; i++)
+        nc_pages_landing_expect(&r->landing, load32(data + 3 + i * FOUND_BYTES));
+    code = nc_pages_source_copy(source, data + 3, count, r->landing.memory, r->pages, r->err);
     if (code == NC_ERR_INTEGRITY || code == NC_ERR_SYSTEM)
         r->images->damaged = *data + 1;
     COUNT(r->counts->found_pages, count);
@@ -128,10 +130,10 @@ static int obey(struct receiver *r, const uint8_t *data, size_t left)
             COUNT(r->counts->passed_bytes, used - 4);
             code = nc_pages_write(r->to, data + 4, used - 4, r->err);
         } else if (kind == SIZE) {
-            if (left < 8 || load64(data) != r->size)
+            if (left < 8 || load64(data) != r->landing.size)
                 return refuse(r, "the guest here has another size of memory");
             used = 8;
-            r->pages = r->size / NC_PAGES_PAGE;
+            r->pages = r->landing.size / NC_PAGES_PAGE;
             code = NC_ERR_OK;
         } else if (kind == KEY || kind == FOUND) {
             code = use_image(r, kind, data, left, &used);
@@ -179,13 +181,7 @@ int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
                      struct nc_pages_images *images, struct nc_pages_counts *counts,
                      struct nc_err *err)
 {
-    struct receiver r = {.from = from,
-                         .to = to,
-                         .memory = memory,
-                         .size = size,
-                         .counts = counts,
-                         .err = err,
-                         .images = images};
+    struct receiver r = {.from = from, .to = to, .counts = counts, .err = err, .images = images};
     bool end = false;
     int code;
 
@@ -197,13 +193,12 @@ int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
         code = nc_codec_open(&r.codec, err);
     for (int i = 0; code == NC_ERR_OK && i < images->count; i++)
         code = nc_pages_source_open(images->files[i], i, &r.sources[i], err);
-    /* What QEMU may have touched there: of zeros the sender says nothing. */
-    if (code == NC_ERR_OK && madvise(memory, size, MADV_REMOVE) != 0)
-        memset(memory, 0, size);
+    nc_pages_landing_open(&r.landing, memory, size);
     while (code == NC_ERR_OK && !end)
         code = read_batch(&r, &end);
     for (int i = 0; i < images->count; i++)
         nc_pages_source_close(r.sources[i]);
+    nc_pages_landing_close(&r.landing);
     nc_codec_close(r.codec);
     free(r.batch);
     free(r.coded);

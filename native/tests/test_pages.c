@@ -1,5 +1,7 @@
 #include "pages_pair.h"
 
+#include "../src/nc_pages_coder.h"
+
 /* A guest that writes on while it moves: every page ends up as it was sent last. */
 static void memory_arrives_as_it_was_last(size_t step, uint64_t budget)
 {
@@ -62,6 +64,9 @@ static void memory_arrives_as_it_was_last(size_t step, uint64_t budget)
     CHECK(sender.counts.stream_bytes == stream.size);
     CHECK(sender.counts.wire_bytes == receiver.counts.wire_bytes);
     CHECK((sender.counts.changed_pages > 0) == (budget > 0));
+    CHECK(sender.counts.resent_pages == 2 * 57 - 4);
+    CHECK(sender.counts.resent_wire_bytes > 0 &&
+          sender.counts.resent_wire_bytes < sender.counts.wire_bytes);
     CHECK(sender.counts.whole_pages == receiver.counts.whole_pages);
     free(got.bytes);
     free(expected.bytes);
@@ -177,8 +182,44 @@ static void a_peer_that_lies_is_refused(void)
     (void)munmap(memory, MEMORY);
 }
 
+static void the_codec_follows_what_holds_the_move_up(void)
+{
+    CHECK(nc_pages_codec_step(CODEC_LOOK, 0.1, 2) == 1);      /* the wire */
+    CHECK(nc_pages_codec_step(CODEC_LOOK, 1.2, 2) == 0);      /* soon the coders as well */
+    CHECK(nc_pages_codec_step(CODEC_LOOK, 1.2, 6) == 1);      /* but not where they are many */
+    CHECK(nc_pages_codec_step(CODEC_LOOK / 2, 1.5, 2) == -1); /* the coders */
+    CHECK(nc_pages_codec_step(0, 0.2, 2) == 0);               /* QEMU */
+}
+
+/* With huge pages or without: the guest finds what was written, and zeros elsewhere. */
+static void pages_land_in_the_memory_of_the_guest(void)
+{
+    const uint32_t pages = 3 * 512 + 20;
+    const size_t size = (size_t)pages * PAGE;
+    uint8_t *memory = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct landing landing;
+
+    if (memory == MAP_FAILED)
+        abort();
+    memset(memory, 0x5a, size);
+    nc_pages_landing_open(&landing, memory, size);
+    CHECK((uintptr_t)landing.memory % (2 << 20) == 0);
+    for (uint32_t i = 700; i < pages; i++) {
+        nc_pages_landing_expect(&landing, i);
+        store32(landing.memory + (size_t)i * PAGE, i);
+    }
+    for (uint32_t i = 0; i < 100; i++)
+        nc_pages_landing_expect(&landing, UINT32_MAX);
+    nc_pages_landing_close(&landing);
+    for (uint32_t i = 0; i < pages; i++)
+        CHECK(load32(memory + (size_t)i * PAGE) == (i < 700 ? 0 : i));
+    (void)munmap(memory, size);
+}
+
 int main(void)
 {
+    the_codec_follows_what_holds_the_move_up();
+    pages_land_in_the_memory_of_the_guest();
     memory_arrives_as_it_was_last(1 << 20, MEMORY);
     memory_arrives_as_it_was_last(777, MEMORY);
     memory_arrives_as_it_was_last(1 << 20, 10 * PAGE);

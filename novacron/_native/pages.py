@@ -34,6 +34,10 @@ class PageCounts(Record):
     """Of these, what the wire has taken."""
     found_pages: int
     """That the other side has in an image."""
+    resent_pages: int
+    """That were sent before."""
+    resent_wire_bytes: int
+    """That were sent for these."""
 
 
 MOST_IMAGES = 8

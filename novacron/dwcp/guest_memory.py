@@ -174,11 +174,12 @@ async def _joined(
     outward: bool,
 ) -> AsyncIterator[Passage]:
     ours, qemus = socket.socketpair()
-    with contextlib.suppress(OSError):
-        # So that it goes on while what it said is coded. Beyond the system's limit only root may.
-        qemus.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, BUFFER)
+    # So that it goes on while what it said is coded.
+    _buffer(qemus, BUFFER)
     near = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
     wired = socket.socket(fileno=os.dup(wire.fileno()))
+    # So that the link has something to send while the next batch is coded.
+    _buffer(wired, BUFFER // 2)
     ends_at = wired if outward else ours
     served = [] if outward else [socket.socket(fileno=os.dup(image)) for image in images]
 
@@ -215,6 +216,13 @@ async def _joined(
             end.close()
         with trio.CancelScope(shield=True):
             await near.aclose()
+
+
+def _buffer(end: socket.socket, size: int) -> None:
+    # Beyond the system's limit only root may.
+    for option in (socket.SO_SNDBUF, SO_SNDBUFFORCE):
+        with contextlib.suppress(OSError):
+            end.setsockopt(socket.SOL_SOCKET, option, size)
 
 
 def _shut(end: socket.socket, how: int) -> None:

@@ -59,7 +59,7 @@ async def close_exports(guest: Guest) -> None:
     with contextlib.suppress(QmpError):
         await guest.execute("nbd-server-stop", within=SLOW)
     while await guest.execute("query-block-exports"):  # noqa: ASYNC110 - QEMU tells nobody
-        await trio.sleep(LOOK)
+        await trio.sleep(LOOK / 50)
 
 
 async def serve(guest: Guest, stream: trio.abc.HalfCloseableStream) -> None:
@@ -146,6 +146,7 @@ async def until_equal(
 ) -> None:
     """Raises VmError: a disk could not be copied; says why."""
     while mirrors:
+        news = guest.news
         jobs = await _jobs(guest)
         for job in jobs:
             if "error" in job or job["status"] in ("concluded", "aborting"):
@@ -159,11 +160,13 @@ async def until_equal(
         )
         if all(job["status"] == "ready" for job in jobs):
             return
-        await trio.sleep(LOOK)
+        with trio.move_on_after(LOOK):
+            await news.wait()
 
 
 async def end(guest: Guest) -> None:
     """Let go of the copies. Where the guest stands still and all were equal, they are whole."""
+    news = guest.news
     while jobs := await _jobs(guest):
         for job in jobs:
             id = str(job["id"])
@@ -174,7 +177,9 @@ async def end(guest: Guest) -> None:
             elif job["status"] in ("running", "ready", "paused", "standby"):
                 with contextlib.suppress(QmpError):
                     await guest.execute("block-job-cancel", {"device": id})
-        await trio.sleep(LOOK / 10)
+        with trio.move_on_after(LOOK / 10):
+            await news.wait()
+        news = guest.news
     await _close(guest)
 
 

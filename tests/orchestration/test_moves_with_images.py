@@ -34,6 +34,13 @@ async def move(parts, to):
     return await ended(parts, await parts.leaving.migrate(MigrateVm(vm="web", to=to), "test"))
 
 
+def sent_pages(result):
+    """Each once. Their bytes depend on the codec, and so on what else the host has to do."""
+    pages = result["pages"]
+    sent = pages["whole_pages"] + pages["changed_pages"] + pages["equal_pages"]
+    return sent - pages["resent_pages"]
+
+
 async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
     async with hosts[0].running() as a, hosts[1].running() as b:
         sums = await boot_on(disk, a, b)
@@ -47,7 +54,7 @@ async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
         # Without an index there it comes back as any other.
         back = await move(b, "a")
         assert back["pages"]["found_pages"] == 0
-        assert back["sent_bytes"] > there["sent_bytes"]
+        assert sent_pages(back) > sent_pages(there)
         assert (await shell(a, "cat /mnt/*.so* | md5sum")).split()[0] == sums.split()[0]
         # One that is damaged is named, and the guest runs on.
         file = next(b.pools.get("local").images.glob("*.qcow2"))
