@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import socket
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import trio
 
@@ -33,6 +34,7 @@ class Admission:
         self._settings = settings
         self._records = records
         self._kept_cordon: _Cordon | None = None
+        self._lent_bytes = 0
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         self.memory_bytes = host
         self.memory_limit = max(
@@ -91,16 +93,35 @@ class Admission:
                 key="vm.cpu_overcommit",
             )
 
+    @contextlib.contextmanager
+    def lending(self, memory_bytes: int) -> Iterator[None]:
+        """Within it a move keeps pages in so much memory, which no machine can have."""
+        self._lent_bytes += memory_bytes
+        try:
+            yield
+        finally:
+            self._lent_bytes -= memory_bytes
+
+    def _committed(self, running: Iterable[Machine]) -> int:
+        """A full host lends from its reserve: that does not put it over its limit."""
+        machines = sum(machine.memory_bytes for machine in running)
+        return max(machines, min(machines + self._lent_bytes, self.memory_limit))
+
     def check_room(self, machine: Machine, running: Iterable[Machine]) -> None:
         """Raises VmCapacityError: not beside those that run."""
         self.check_size(machine)
         others = [other for other in running if other.id != machine.id]
-        memory = sum(other.memory_bytes for other in others)
+        memory = self._committed(others)
         if memory + machine.memory_bytes > self.memory_limit:
             raise VmCapacityError(
                 f"there is too little memory for {machine.name}",
                 why=f"it wants {readable(machine.memory_bytes)}, and {readable(self.memory_limit - memory)} "
-                f"of {readable(self.memory_limit)} are left beside {len(others)} running machines",
+                f"of {readable(self.memory_limit)} are left beside {len(others)} running machines"
+                + (
+                    f" and {readable(self._lent_bytes)} for moves under way"
+                    if self._lent_bytes
+                    else ""
+                ),
                 remedy="stop one, give it less with --memory, or raise the overcommit",
                 key="vm.memory_overcommit",
             )
@@ -120,7 +141,7 @@ class Admission:
             "reason": cordon.reason if cordon else "",
             "until": cordon.until if cordon else None,
             "memory_bytes": self.memory_bytes,
-            "memory_committed_bytes": sum(machine.memory_bytes for machine in running),
+            "memory_committed_bytes": self._committed(running),
             "memory_limit_bytes": self.memory_limit,
             "cpus": self.cpus,
             "cpus_committed": sum(machine.cpus for machine in running),

@@ -109,6 +109,7 @@ class Parts:
             self.power,
             self.tasks,
             self.building,
+            self.admission,
             peers,
             node_name,
         )

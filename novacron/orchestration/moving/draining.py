@@ -167,7 +167,6 @@ class Drains:
     async def _tell_room(self, node: str, body: JsonObject) -> JsonObject:
         view = self._admission.view(self._power.running())
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
-        free -= self._leaving.cache_bytes
         return {"cordoned": view["cordoned"], "free_bytes": free}
 
     # --- Coming back -------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from novacron.dwcp import guest_memory
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.memory import ask as ask_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.admission import Admission
 from novacron.orchestration.building import Building
 from novacron.orchestration.inventory import Inventory, images_of
 from novacron.orchestration.moving import metrics
@@ -61,6 +62,7 @@ class Leaving:
         power: Power,
         tasks: Tasks,
         building: Building,
+        admission: Admission,
         peers: Peers,
         node_name: str,
     ) -> None:
@@ -70,13 +72,12 @@ class Leaving:
         self._power = power
         self._tasks = tasks
         self._building = building
+        self._admission = admission
         self._peers = peers
         self._node_name = node_name
         tasks.handle("vm.migrate", self._migrate)
         tasks.handle("vm.settle", self._settle)
         tasks.undo("stay", self._stay)
-        self.cache_bytes = 0
-        """Most memory that pages of moving guests take now: no other machine has it."""
         self._moves: dict[str, VmError | None] = {}
         """Ids of those under way, and what the other node found wrong."""
         peers.answer("vm.leaving", self._tell)
@@ -310,6 +311,7 @@ class Leaving:
 
             await mirroring.until_equal(guest, mirrors, tell)
             held = False
+            memory_began = trio.current_time()
             if stopped:
                 await mirroring.end(guest)
                 # The other node may start it at once, and a disk has one writer.
@@ -328,6 +330,7 @@ class Leaving:
                 went_on = asked_at + answer.get("goes_on_after", trio.current_time() - asked_at)
                 still = went_on - guest.stopped_at if held else 0.0
                 result["downtime_seconds"] = round(still, 3)
+                result["memory_seconds"] = round(went_on - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)
         await self._building.remove_files(machine, move.shared)
         await running.commit(Remove("machine", machine.id), result=result)
@@ -346,7 +349,6 @@ class Leaving:
     ) -> AsyncIterator[JsonObject]:
         """Within it the guest stands still and all of it is there, its disks as well. What is left to close
         can wait for the guest to go on."""
-        began = trio.current_time()
         await migration.prepare(guest, terms)
         pace = RoundsPace()
 
@@ -366,8 +368,7 @@ class Leaving:
         size = self._inventory.machine(guest.id).memory_bytes
         budget = min(size, int((free or 0) * CACHE_SHARE))
         stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}")
-        self.cache_bytes += budget
-        try:
+        with self._admission.lending(budget):
             async with (
                 stream,
                 guest_memory.sending(
@@ -382,12 +383,9 @@ class Leaving:
                     metrics.BYTES.inc("memory", by=passage.counts().wire_bytes)
                 counts = passage.counts()
                 yield {
-                    "memory_seconds": round(trio.current_time() - began, 3),
                     "sent_bytes": counts.wire_bytes,
                     "pages": counts._asdict(),
                 }
-        finally:
-            self.cache_bytes -= budget
 
     async def _mirrors(
         self,

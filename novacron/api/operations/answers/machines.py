@@ -338,7 +338,9 @@ class Capacity(Answer):
         None, description="When that ends by itself, in seconds since the epoch; null: it does not."
     )
     memory_bytes: int = Field(description="Of the host.")
-    memory_committed_bytes: int = Field(description="Of the machines that run.")
+    memory_committed_bytes: int = Field(
+        description="Of the machines that run, and of moves under way."
+    )
     memory_limit_bytes: int = Field(description="What those that run may have together.")
     cpus: int
     cpus_committed: int
