@@ -5,33 +5,31 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import json
+import http.server
 import math
+import os
 import secrets
 import shutil
-import socket
-import subprocess
+import socketserver
 import sys
 import tempfile
+import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+from bench.bare_qemu import DEADLINE, MEMORY, Bare
 from bench.harness import BenchError, interleaved
-from bench.lab.netns import Lab, LabError, Namespace, Veth
+from bench.lab.netns import Lab, LabError, Veth
 from bench.lab_nodes import LabNode, Site, nodes
 from guest.build import APPEND, GuestError, build
 from guest.disk import build_disk
 from guest.node import end_processes
-from novacron.units import KIB, MIB
+from novacron.units import MIB
 
-DEADLINE = 300.0
-MEMORY = 512 * MIB
-ODD = 8 * KIB
-"""QEMU before 9.0 loses writes of an emulated guest whose memory is a multiple of 256 KiB."""
 FILLED = 300
 """MiB of the guest's own files in its memory."""
 WRITTEN = 200
@@ -39,6 +37,8 @@ WRITTEN = 200
 PORT = 4444
 ENOUGH = 30.0
 """Seconds after which a move that does not converge is ended. The peers would go on for ever."""
+FEWEST_RESENT = 4000
+"""Pages that tell what one costs: with fewer, what the first round has left in line would count."""
 
 LINKS = (0.1, 1.0, 2.5, 5.0, 0.0)
 GUESTS = {"idle": "dirty 0", **{f"{n} words": f"dirty 20000 {n} {WRITTEN}" for n in (8, 64, 512)}}
@@ -47,7 +47,11 @@ ON_IMAGE = "idle, on an image"
 CACHED, OWN = 200, 100
 """MiB of them, and of other memory that it uses."""
 READ = "mkdir -p /mnt/disk && mount -o ro /dev/vda /mnt/disk && cat /mnt/disk/*.so* >/dev/null"
-DEFAULT = ((1.0, "idle"), (1.0, "64 words"), (1.0, ON_IMAGE))
+CELLS = {
+    "some": ((1.0,), ("idle", "64 words", ON_IMAGE)),
+    "all": (LINKS, (*GUESTS, ON_IMAGE)),
+    "image": (LINKS, (ON_IMAGE,)),
+}
 
 PEERS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
     "multifd": (("multifd",), {"multifd-channels": 2, "multifd-compression": "none"}),
@@ -60,6 +64,15 @@ ENCRYPTED = "multifd+tls"
 """Only where nothing but the hosts limits the link: ours is encrypted always."""
 
 Figures = dict[str, float]
+FIGURES = (
+    "seconds",
+    "bytes",
+    "downtime_ms",
+    "cpu_seconds",
+    "bytes_per_resent_page",
+    "task_seconds",
+)
+"""Seconds are those of the memory; a task also starts a QEMU and copies the disk, which no peer does."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -68,9 +81,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--cells",
-        choices=("some", "all", "image"),
+        choices=CELLS,
         default="some",
         help="all: each link with each guest; image: a guest whose image both hosts have, on each link",
+    )
+    parser.add_argument(
+        "--links", type=float, nargs="+", metavar="GBPS", help="these instead; 0 is uncapped"
+    )
+    parser.add_argument("--guests", nargs="+", choices=(*GUESTS, ON_IMAGE), help="these instead")
+    parser.add_argument(
+        "--filled", type=int, default=FILLED, metavar="MIB", help="in use (default: %(default)s)"
+    )
+    parser.add_argument("--peers", nargs="+", choices=PEERS, default=PEERS, help="only these")
+    parser.add_argument(
+        "--enough",
+        type=float,
+        default=ENOUGH,
+        metavar="SECONDS",
+        help="for a move, beyond what its link needs for all memory (default: %(default)s)",
     )
 
 
@@ -79,18 +107,17 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         files = build(_say)
     except GuestError as exc:
         raise BenchError(str(exc)) from exc
-    cells = {
-        "some": DEFAULT,
-        "all": [(link, guest) for guest in (*GUESTS, ON_IMAGE) for link in LINKS],
-        "image": [(link, ON_IMAGE) for link in LINKS],
-    }[args.cells]
+    links, guests = CELLS[args.cells]
+    # What a guest has read stays in its memory.
+    guests = tuple(sorted(args.guests or guests, key=lambda guest: guest == ON_IMAGE))
+    cells = [(link, guest) for guest in guests for link in args.links or links]
     folder = Path(tempfile.mkdtemp(prefix="novacron-bench-migrate-"))
     folder.chmod(0o755)
     try:
         _say("Making a disk")
-        build_disk(folder / "disk.qcow2", CACHED)
+        build_disk(folder / "disk.qcow2", CACHED if ON_IMAGE in guests else 1)
         with Lab() as lab:
-            return {"cells": _cells(lab, folder, files, cells, args.runs), "runs": args.runs}
+            return {"cells": _cells(lab, folder, files, cells, args), "runs": args.runs}
     except LabError as exc:
         raise BenchError(str(exc)) from exc
     finally:
@@ -103,7 +130,7 @@ def _say(text: str) -> None:
 
 
 def _cells(
-    lab: Lab, folder: Path, files: tuple[Path, Path], cells: Any, runs: int
+    lab: Lab, folder: Path, files: tuple[Path, Path], cells: Any, args: argparse.Namespace
 ) -> list[dict[str, Any]]:
     places = lab.namespace("a"), lab.namespace("b")
     cable = lab.veth(*places)
@@ -115,12 +142,11 @@ def _cells(
         for place, address in zip(places, addresses, strict=True)
     ]
     with nodes(folder, *sites) as pair, contextlib.ExitStack() as stack:
-        ours = Ours(pair, folder, files)
-        theirs = stack.enter_context(contextlib.closing(Theirs(places, addresses, folder, files)))
+        ours = Ours(pair, cable, folder, files)
+        theirs = stack.enter_context(contextlib.closing(Theirs(cable, folder, files)))
         found = []
         on_image = False
         for link, guest in cells:
-            _say(f"{link or 'uncapped'} Gbit/s, {guest}")
             if link:
                 cable.shape(link * 1e9)
             else:
@@ -128,89 +154,119 @@ def _cells(
             if guest == ON_IMAGE and not on_image:
                 on_image = True
                 for one in (ours, theirs):
+                    one.hold(False)
                     one.tell(f"fill {OWN}")
                     one.run(READ)
-            found.append(_cell(cable, ours, theirs, link, guest, runs))
+                    one.hold(True)
+                    one.filled = True
+            found.append(_cell(ours, theirs, link, guest, args))
         return found
 
 
 def _cell(
-    cable: Veth, ours: Ours, theirs: Theirs, link: float, guest: str, runs: int
+    ours: Ours, theirs: Theirs, link: float, guest: str, args: argparse.Namespace
 ) -> dict[str, Any]:
-    peers = [name for name in PEERS if name != ENCRYPTED or not link]
-    taken: dict[str, list[Figures]] = {"ours": [], **{name: [] for name in peers}}
+    peers = [name for name in args.peers if name != ENCRYPTED or not link]
+    taken: dict[str, list[Figures]] = {name: [] for name in ("ours", *peers)}
+    enough = args.enough + (MEMORY * 8 / (link * 1e9) if link else 0)
+    writes = GUESTS.get(guest, GUESTS["idle"])
 
-    def move(name: str, once: Callable[[], Figures]) -> None:
+    def move(name: str) -> None:
         if taken[name] and math.isinf(taken[name][0]["seconds"]):
             return  # it would take as long to fail again
-        # The guest that does not move would take its part of the processors.
-        other = theirs if name == "ours" else ours
-        other.hold(True)
-        before = _carried(cable)
-        figures = once()
-        other.hold(False)
-        taken[name].append(figures | {"bytes": _carried(cable) - before})
+        # The other guest stands still: it would take its part of the processors.
+        one = ours if name == "ours" else theirs
+        if one is ours and guest == ON_IMAGE:
+            ours.wait_indexed()
+        one.hold(False)
+        if not one.filled:
+            one.tell(f"fill {args.filled}")
+        # What it writes is noise: each move would find less to compress than the one before.
+        one.filled = writes == GUESTS["idle"]
+        one.tell(writes)
+        taken[name].append(ours.move(enough) if one is ours else theirs.move(name, enough))
+        one.tell(GUESTS["idle"])
+        if one is ours and not one.tell("check").startswith("good"):
+            raise BenchError("the guest has lost a write")
+        one.hold(True)
 
-    for one in (ours, theirs):
-        one.tell(GUESTS.get(guest, GUESTS["idle"]))
-    subjects: list[Callable[[], None]] = [lambda: move("ours", ours.move)]
-    subjects += [partial(move, name, partial(theirs.move, name)) for name in peers]
-    interleaved(subjects, runs, warm_up=0)
-    for one in (ours, theirs):
-        one.tell("dirty 0")
-        if not one.tell("check").startswith("good"):
-            raise BenchError("a guest has lost a write")
-    shown = {
-        name: {key: round(median(one[key] for one in each), 3) for key in each[0]}
-        for name, each in taken.items()
-    }
+    interleaved([partial(move, name) for name in taken], args.runs, warm_up=0)
+    cell = {"link_gbps": link, "guest": guest, "limit_seconds": enough, **compared(taken)}
+    _say(as_text({"cells": [cell]}))
+    return cell
+
+
+def compared(taken: Mapping[str, list[Figures]]) -> dict[str, Any]:
+    """Medians of each way, and ours over the best of the peers. None where one of both has no figure."""
+    shown: dict[str, dict[str, float | None]] = {}
+    for name, moves in taken.items():
+        shown[name] = dict.fromkeys(FIGURES)
+        for key in FIGURES:
+            found = [one[key] for one in moves if key in one]
+            if found and math.isfinite(median(found)):
+                shown[name][key] = round(median(found), 3)
     own = shown.pop("ours")
-    endless = [name for name, one in shown.items() if math.isinf(one["seconds"])]
-    shown = {name: one for name, one in shown.items() if name not in endless}
-    if not shown:
-        raise BenchError("QEMU has no way to move this guest over this link")
+
+    def ratio(key: str, names: Iterable[str] = shown) -> float | None:
+        best = min(filter(None, (shown[name][key] for name in names)), default=None)
+        ours = own[key]
+        return round(ours / best, 3) if best and ours is not None else None
+
     return {
-        "link_gbps": link,
-        "guest": guest,
         **own,
-        "peers": shown,
-        "without_end": endless,
-        **(
-            {"ratio_seconds_to_tls": round(own["seconds"] / shown[ENCRYPTED]["seconds"], 3)}
-            if ENCRYPTED in shown
-            else {}
-        ),
-        **{
-            f"ratio_{key}": round(own[key] / min(peer[key] for peer in shown.values()), 3)
-            for key in ("seconds", "bytes", "downtime_ms")
-        },
+        "peers": {name: one for name, one in shown.items() if one["seconds"]},
+        "without_end": [name for name, one in shown.items() if not one["seconds"]],
+        **({"ratio_seconds_to_tls": ratio("seconds", [ENCRYPTED])} if ENCRYPTED in shown else {}),
+        **{f"ratio_{key}": ratio(key) for key in ("seconds", "bytes", "downtime_ms")},
+        "ratio_resent_bytes": ratio("bytes_per_resent_page"),
     }
 
 
-def _carried(cable: Veth) -> int:
-    """Bytes that crossed it, in both directions."""
-    total = 0
-    for place in (cable.a, cable.b):
-        text = place.run(["cat", f"/sys/class/net/{cable.device}/statistics/tx_bytes"])
-        total += int(text)
-    return total
+class Meter:
+    """What is used from now on."""
+
+    def __init__(self, cable: Veth) -> None:
+        self._cable = cable
+        self._before = self._totals()
+
+    def read(self) -> Figures:
+        return {key: now - self._before[key] for key, now in self._totals().items()}
+
+    def _totals(self) -> Figures:
+        """Bytes in both directions, and time of all processors: the kernel's part is no process's."""
+        with self._cable.a.entered():
+            devices = Path("/proc/thread-self/net/dev").read_text()
+        counts = devices.partition(f"{self._cable.device}:")[2].split()
+        user, nice, system, _, _, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
+        return {
+            "bytes": int(counts[0]) + int(counts[8]),
+            "cpu_seconds": (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK"),
+        }
+
+
+def _resent(pages: float, wire_bytes: float) -> Figures:
+    return {"bytes_per_resent_page": wire_bytes / pages} if pages >= FEWEST_RESENT else {}
 
 
 class Ours:
     """A machine of two nodes, which goes back and forth."""
 
-    def __init__(self, pair: list[LabNode], folder: Path, files: tuple[Path, Path]) -> None:
+    def __init__(
+        self, pair: list[LabNode], cable: Veth, folder: Path, files: tuple[Path, Path]
+    ) -> None:
         self._here, self._there = pair
-        images = {}
-        for name, file in zip(("kernel", "initrd"), files, strict=True):
-            images[name] = _import(self._here, file, name)
+        self._cable = cable
+        self.filled = False
+        images: dict[str, str] = {}
         for node in pair:
+            for name, file in zip(("kernel", "initrd"), files, strict=True):
+                images.setdefault(name, _import(node, file, name))
             _import(node, folder / "disk.qcow2", "disk", "disk")
         machine = {"name": "web", "memory_bytes": MEMORY, "cpus": 1, "append": APPEND, **images}
         _task(self._here, "vms", machine | {"image": "disk"})
         # From now on they know each other.
         self._here.ask("vms/web/migrate/plan", {"to": self._there.peer})
-        self.tell(f"fill {FILLED}")
+        self.hold(True)
 
     def tell(self, request: str) -> str:
         return self._execute("memory", *request.split())
@@ -232,7 +288,7 @@ class Ours:
     def hold(self, still: bool) -> None:
         self._here.ask(f"vms/web/{'pause' if still else 'resume'}", {})
 
-    def _wait_indexed(self) -> None:
+    def wait_indexed(self) -> None:
         """Until its node knows what the image holds, as some seconds after the machine came."""
         give_up = time.monotonic() + DEADLINE
         while not list(self._here.data.glob("vm/pool/images/*.index")):
@@ -240,37 +296,57 @@ class Ours:
                 raise BenchError("a node makes no index of an image")
             time.sleep(0.5)
 
-    def move(self) -> Figures:
-        self._wait_indexed()
-        time.sleep(1)
-        result = _task(self._here, "vms/web/migrate", {"to": self._there.peer})
+    def move(self, enough: float) -> Figures:
+        meter = Meter(self._cable)
+        result = _task(self._here, "vms/web/migrate", {"to": self._there.peer}, enough)
+        if not result:
+            return {"seconds": math.inf}
+        used, pages = meter.read(), result["pages"]
         self._here, self._there = self._there, self._here
+        with_headers = used["bytes"] / result["sent_bytes"]
         return {
             "seconds": result["memory_seconds"],
+            "task_seconds": result["seconds"],
             "downtime_ms": result["downtime_seconds"] * 1000,
+            **used,
+            **_resent(pages["resent_pages"], pages["resent_wire_bytes"] * with_headers),
         }
 
 
 def _import(node: LabNode, file: Path, name: str, kind: str = "boot") -> str:
     """By a web server in the node's own namespace: its interface takes files over a WebSocket."""
-    command = [sys.executable, "-m", "http.server", "8111", "--bind", "127.0.0.1"]
-    server = node.namespace.spawn(
-        command, cwd=file.parent, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-    try:
-        time.sleep(1)
-        url = f"http://127.0.0.1:8111/{file.name}"
-        result = _task(node, "images", {"url": url, "name": name, "kind": kind})
-        return str(result["id"])
-    finally:
-        server.kill()
-        server.wait()
+    with node.namespace.entered():
+        server = socketserver.TCPServer(
+            ("127.0.0.1", 0), partial(_Files, directory=str(file.parent))
+        )
+    with server:
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+        try:
+            url = f"http://127.0.0.1:{server.server_address[1]}/{file.name}"
+            return str(_task(node, "images", {"url": url, "name": name, "kind": kind})["id"])
+        finally:
+            server.shutdown()
 
 
-def _task(node: LabNode, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
+class _Files(http.server.SimpleHTTPRequestHandler):
+    def log_message(self, format: str, *args: Any) -> None:
+        """Nobody wants to know."""
+
+
+def _task(
+    node: LabNode, path: str, body: Mapping[str, Any], enough: float = math.inf
+) -> dict[str, Any]:
+    """Its result; nothing where it took more than *enough* seconds."""
     task = node.ask(path, body)["task"]
+    give_up = time.monotonic() + enough
     while task["state"] not in ("done", "failed", "cancelled"):
-        task = node.ask(f"tasks/{task['id']}?wait=10&version={task['version']}")
+        if time.monotonic() > give_up:
+            with contextlib.suppress(BenchError):
+                node.ask(f"tasks/{task['id']}/cancel", {})
+        time.sleep(0.2)
+        task = node.ask(f"tasks/{task['id']}")
+    if task["state"] == "cancelled":
+        return {}
     if task["state"] != "done":
         raise BenchError(f"{path}: {task['error']}")
     result: dict[str, Any] = task["result"]
@@ -280,15 +356,11 @@ def _task(node: LabNode, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
 class Theirs:
     """The same guest under QEMU alone, moved by QEMU alone."""
 
-    def __init__(
-        self,
-        places: tuple[Namespace, Namespace],
-        addresses: tuple[str, str],
-        folder: Path,
-        files: tuple[Path, Path],
-    ) -> None:
-        self._places = places
-        self._addresses = addresses
+    def __init__(self, cable: Veth, folder: Path, files: tuple[Path, Path]) -> None:
+        self._cable = cable
+        self._places = cable.a, cable.b
+        self._addresses = cable.address_a, cable.address_b
+        self.filled = False
         self._folder = folder
         self._files = files
         self._at = 0
@@ -300,7 +372,7 @@ class Theirs:
             if time.monotonic() > give_up:
                 raise BenchError("the guest does not start")
             time.sleep(0.1)
-        self.tell(f"fill {FILLED}")
+        self.hold(True)
 
     def close(self) -> None:
         self._guest.end()
@@ -308,10 +380,15 @@ class Theirs:
     def _without_end(self, waiting: Bare) -> Figures:
         """The guest writes faster than this way carries: it stays where it is."""
         self._guest.execute("migrate_cancel")
-        while self._guest.execute("query-migrate")["status"] != "cancelled":
+        while self._guest.execute("query-migrate")["status"] not in (
+            "cancelled",
+            "completed",
+            "failed",
+        ):
             time.sleep(0.02)
         waiting.end()
-        return {"seconds": math.inf, "downtime_ms": math.inf}
+        self.hold(False)
+        return {"seconds": math.inf}
 
     def tell(self, request: str) -> str:
         return self._guest.ask_guest(request)
@@ -328,8 +405,7 @@ class Theirs:
         folder.mkdir()
         return Bare(self._places[place], folder, self._files, incoming=incoming)
 
-    def move(self, name: str) -> Figures:
-        time.sleep(1)
+    def move(self, name: str, enough: float) -> Figures:
         capabilities, parameters = PEERS[name]
         target = 1 - self._at
         waiting = self._start(target, incoming=True)
@@ -346,117 +422,37 @@ class Theirs:
             one.execute("migrate-set-parameters", all_parameters)
         uri = f"tcp:{self._addresses[target]}:{PORT}"
         waiting.execute("migrate-incoming", {"uri": uri})
+        meter, began = Meter(self._cable), time.time()
         self._guest.execute("migrate", {"uri": uri})
-        give_up = time.monotonic() + ENOUGH
-        while (found := self._guest.execute("query-migrate"))["status"] != "completed":
+        again: list[tuple[int, float]] = []  # pages and bytes so far, after the first round
+
+        def look() -> str:
+            found = self._guest.execute("query-migrate")
             if found["status"] == "failed":
                 raise BenchError(f"QEMU's own move ({name}) failed: {found}")
-            if time.monotonic() > give_up:
-                return self._without_end(waiting)
+            if memory := found.get("ram"):
+                pages = memory["normal"] + found.get("xbzrle-cache", {}).get("pages", 0)
+                if (pages + memory["duplicate"]) * memory["page-size"] >= memory["total"]:
+                    again.append((pages, meter.read()["bytes"]))
+            return str(found["status"])
+
+        def resent() -> Figures:
+            return _resent(again[-1][0] - again[0][0], again[-1][1] - again[0][1]) if again else {}
+
+        while look() != "completed":
+            if time.time() > began + enough:
+                return resent() | self._without_end(waiting)
             time.sleep(0.02)
         while waiting.execute("query-status")["status"] != "running":
             time.sleep(0.005)
-        found = self._guest.execute("query-migrate")
+        look()
+        # QEMU's own figures end when its last bytes are in the socket.
+        stopped, resumed = self._guest.events["STOP"], waiting.events["RESUME"]
+        figures = {"seconds": resumed - began, "downtime_ms": (resumed - stopped) * 1000}
+        figures |= meter.read() | resent()
         self._guest.end()
         self._guest, self._at = waiting, target
-        return {"seconds": found["total-time"] / 1000, "downtime_ms": found["downtime"]}
-
-
-class Bare:
-    """A QEMU started by hand."""
-
-    def __init__(
-        self, place: Namespace, folder: Path, files: tuple[Path, Path], *, incoming: bool
-    ) -> None:
-        self.console = folder / "console"
-        kernel, initrd = files
-        size = (MEMORY + ODD) // KIB
-        command = ["qemu-system-x86_64", "-M", "pc-i440fx-7.2", "-accel", "tcg,thread=multi"]
-        command += ["-cpu", "Westmere", "-m", f"{size}K", "-nodefaults", "-display", "none"]
-        command += ["-kernel", str(kernel), "-initrd", str(initrd)]
-        command += ["-append", f"{APPEND} no_timer_check", "-serial", f"file:{self.console}"]
-        command += ["-qmp", "unix:qmp,server=on,wait=off", "-device", "virtio-serial-pci"]
-        command += ["-chardev", "socket,id=m,path=memory,server=on,wait=off"]
-        command += ["-device", "virtserialport,chardev=m,name=novacron.memory"]
-        command += ["-chardev", "socket,id=a,path=agent,server=on,wait=off"]
-        command += ["-device", "virtserialport,chardev=a,name=org.qemu.guest_agent.0"]
-        command += ["-drive", f"file={folder.parent}/disk.qcow2,format=qcow2,if=virtio,readonly=on"]
-        command += ["-device", "virtio-balloon-pci,free-page-reporting=on"]
-        if incoming:
-            command += ["-incoming", "defer"]
-        self.process = place.spawn(command, cwd=folder)
-        self._monitor = _connected(folder / "qmp", self.process)
-        self._lines = self._monitor.makefile("rb")
-        self._lines.readline()
-        self._folder = folder
-        self._memory: socket.socket | None = None
-        self._credentials: set[str] = set()
-        self.execute("qmp_capabilities")
-
-    def execute(self, command: str, arguments: Mapping[str, Any] | None = None) -> Any:
-        message = {"execute": command, "arguments": dict(arguments or {})}
-        self._monitor.sendall(json.dumps(message).encode() + b"\n")
-        while line := self._lines.readline():
-            answer = json.loads(line)
-            if "error" in answer:
-                raise BenchError(f"QEMU refused {command}: {answer['error']['desc']}")
-            if "return" in answer:
-                return answer["return"]
-        raise BenchError(f"QEMU ended at {command}")
-
-    def credentials(self, folder: Path, end: str) -> str:
-        """For a connection of which it is that end."""
-        named = f"as-{end}"
-        if named not in self._credentials:
-            keys = {"dir": str(folder), "endpoint": end}
-            keys |= {"username": "qemu"} if end == "client" else {}
-            self.execute("object-add", {"qom-type": "tls-creds-psk", "id": named, **keys})
-            self._credentials.add(named)
-        return named
-
-    def ask_guest(self, request: str) -> str:
-        if self._memory is None:
-            self._memory = _connected(self._folder / "memory", self.process)
-        self._memory.sendall(request.encode() + b"\n")
-        said = b""
-        while not said.endswith(b"\n"):
-            said += self._memory.recv(4096)
-        return said.decode()
-
-    def run_in_guest(self, text: str) -> None:
-        with _connected(self._folder / "agent", self.process) as agent:
-            lines = agent.makefile("rb")
-
-            def ask(command: str, **arguments: Any) -> Any:
-                message = {"execute": f"guest-{command}", "arguments": arguments}
-                agent.sendall(json.dumps(message).encode() + b"\n")
-                return json.loads(lines.readline())["return"]
-
-            started = ask("exec", path="/bin/sh", arg=["-c", text])
-            while not (found := ask("exec-status", pid=started["pid"]))["exited"]:
-                time.sleep(0.1)
-            if found["exitcode"] != 0:
-                raise BenchError(f"{text} failed in the guest")
-
-    def end(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-
-def _connected(path: Path, process: subprocess.Popen[Any]) -> socket.socket:
-    give_up = time.monotonic() + DEADLINE
-    while True:
-        one = socket.socket(socket.AF_UNIX)
-        try:
-            one.connect(str(path))
-        except OSError:
-            one.close()
-            if process.poll() is not None or time.monotonic() > give_up:
-                raise BenchError(f"QEMU does not answer at {path}") from None
-            time.sleep(0.02)
-        else:
-            one.settimeout(DEADLINE)
-            return one
+        return figures
 
 
 def as_text(result: dict[str, Any]) -> str:
@@ -464,12 +460,15 @@ def as_text(result: dict[str, Any]) -> str:
     for cell in result["cells"]:
         link = f"{cell['link_gbps']:g} Gbit/s" if cell["link_gbps"] else "uncapped"
         lines.append(f"{link}, guest: {cell['guest']}")
-        for name, one in {"NovaCron": cell, **cell["peers"]}.items():
-            lines.append(
-                f"  {name:<13} {one['seconds']:7.2f} s {one['bytes'] / 1e6:8.1f} MB "
-                f"{one['downtime_ms']:6.0f} ms"
-            )
-        lines += [f"  {name:<13} no end within {ENOUGH:g} s" for name in cell["without_end"]]
+        endless = dict.fromkeys(cell["without_end"])
+        for name, one in {"NovaCron": cell, **cell["peers"], **endless}.items():
+            text = f"no end within {cell['limit_seconds']:.0f} s"
+            if one and one["seconds"]:
+                text = f"{one['seconds']:7.2f} s {one['bytes'] / 1e6:8.1f} MB "
+                text += f"{one['downtime_ms']:6.0f} ms {one['cpu_seconds']:6.1f} CPU s"
+                if resent := one["bytes_per_resent_page"]:
+                    text += f" {resent:6.0f} bytes a re-sent page"
+            lines.append(f"  {name:<13} {text}")
     return "\n".join(lines)
 
 
@@ -480,7 +479,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
     figure, axes = subplots(1, len(cells), width=4.0 * len(cells), height=2.6)
     for axis, cell in zip(axes if len(cells) > 1 else [axes], cells, strict=True):
         shown = {"NovaCron": cell, **cell["peers"]}
-        axis.barh(list(shown), [one["bytes"] / 1e6 for one in shown.values()], height=0.6)
+        axis.barh(list(shown), [(one["bytes"] or 0) / 1e6 for one in shown.values()], height=0.6)
         axis.set_title(f"{cell['link_gbps']:g} Gbit/s, {cell['guest']}")
         axis.set_xlabel("MB on the wire")
     save(figure, path, result["environment"])
