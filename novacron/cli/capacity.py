@@ -82,7 +82,7 @@ def register(subparsers: Subparsers) -> None:
         "drain",
         drain_node,
         "move all virtual machines to other nodes",
-        "Move all virtual machines of this node to other ones, each to the node with most free memory,\n"
+        "Move all virtual machines of this node to other ones, each to the node that is best for it,\n"
         "and keep new ones away. Those that run go on running. What cannot move stays, and is named.",
         [
             ("novacron node drain --dry-run", "where each would go"),
@@ -92,6 +92,12 @@ def register(subparsers: Subparsers) -> None:
     _add_node(drain)
     drain.add_argument("--to", metavar="NODE", help="all to this node")
     drain.add_argument("--reason", default="", metavar="TEXT", help="why, for whoever looks")
+    drain.add_argument(
+        "--for-shutdown",
+        action="store_true",
+        help="only those that run and have --on-host-shutdown migrate; they come back when the node "
+        "starts again",
+    )
     drain.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
     add_task_options(drain)
     undrain = add_node_action(
@@ -150,6 +156,8 @@ def remove_node(args: argparse.Namespace) -> int:
 
 def drain_node(args: argparse.Namespace) -> int:
     body = {"to": args.to, "reason": args.reason}
+    if args.for_shutdown:
+        body["for_shutdown"] = True
     if args.dry_run:
         plan = client_for(args).post(_at(args, "node/drain/plan"), body)
         if args.json:

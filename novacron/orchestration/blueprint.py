@@ -93,6 +93,8 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Machi
         where=wanted.where,
         network_bps=wanted.network_bps,
         on_node_loss=wanted.on_node_loss,
+        replicate_seconds=wanted.replicate_seconds,
+        on_host_shutdown=wanted.on_host_shutdown,
     )
 
 

@@ -138,6 +138,7 @@ class Orchestration(Announcer, ObservableComponent):
                 log.warning("%s", problem)
             nursery.start_soon(self.failover.run)
             await parts.agent.run(nursery)
+            nursery.start_soon(self.drains.after_start)
             nursery.start_soon(parts.usage.run)
             nursery.start_soon(parts.indexing.run)
             nursery.start_soon(self.neighbours.run)

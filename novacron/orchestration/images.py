@@ -51,7 +51,7 @@ class Images:
     async def delete(self, reference: str) -> JsonObject:
         """Raises VmConflictError: machines need it."""
         image = self._inventory.image(reference)
-        if users := self._inventory.users(image.id):
+        if users := self._inventory.users(image.id) + self._inventory.other_users(image):
             more = f" and {len(users) - 5} more" if len(users) > 5 else ""
             raise VmConflictError(
                 f"cannot delete the image {image.name}",

@@ -29,6 +29,8 @@ class Inventory:
         self._on_change = on_change
         self._machines: dict[str, Machine] = {}
         self._images: dict[str, Image] = {}
+        self.other_users: Callable[[Image], list[str]] = lambda image: []
+        """What needs an image here without being a machine of this node."""
 
     async def open(self) -> None:
         for body in await self._records.load("machine"):

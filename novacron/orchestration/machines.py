@@ -61,6 +61,8 @@ _AT_ONCE = {
     "where",
     "network_bps",
     "on_node_loss",
+    "on_host_shutdown",
+    "replicate_seconds",
 }
 """What may change under a running machine."""
 
@@ -86,6 +88,8 @@ class Machines:
         self._node = {"node": node_name}
         self.exposed: Callable[[Machine], str] = lambda machine: ""
         """Why no other node would start a machine now that is to survive this one."""
+        self.replica: Callable[[Machine], JsonObject | None] = lambda machine: None
+        """Where the replica of a machine is, and how old."""
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
@@ -114,7 +118,8 @@ class Machines:
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [
-            summary(machine, self._power, busy.get(machine.id, ""), accelerator) | self._node
+            summary(machine, self._power, busy.get(machine.id, ""), accelerator)
+            | self._in_cluster(machine)
             for machine in sorted(
                 self._inventory.machines.values(), key=lambda machine: machine.name.lower()
             )
@@ -141,9 +146,11 @@ class Machines:
                 self._hypervisor.accelerator_name,
             ),
             **details(machine, guest, used, str(self._hypervisor.directory(machine.id))),
-            **self._node,
-            "exposed": self.exposed(machine),
+            **self._in_cluster(machine),
         }
+
+    def _in_cluster(self, machine: Machine) -> JsonObject:
+        return {**self._node, "exposed": self.exposed(machine), "replica": self.replica(machine)}
 
     def _used(self, machine: Machine) -> dict[str, int]:
         found = {}
@@ -214,7 +221,7 @@ class Machines:
             changes["disks"] = tuple(disk for disk in machine.disks if disk.kind != "cdrom")
         changed = machine.model_copy(update=changes)
         self._admission.check_size(changed)
-        if "on_node_loss" in changes:
+        if changes.keys() & {"on_node_loss", "replicate_seconds"}:
             check_survives(changed, self._inventory.images, self._pools.all())
         running = machine.id in self._power.guests
         if wanted.publish is not None:

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from novacron.vm.description import NAME_PATTERN, Publish
+from novacron.vm.description import LONGEST_INTERVAL, NAME_PATTERN, Publish
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
@@ -125,7 +125,17 @@ class CreateVm(Request):
     )
     on_node_loss: Literal["restart", "wait"] = Field(
         "wait",
-        description="What becomes of it when its node is lost. restart: another starts it; all of it has to lie in shared pools.",
+        description="What becomes of it when its node is lost. restart: another starts it; all of it has to lie in shared pools, or be replicated.",
+    )
+    replicate_seconds: int = Field(
+        0,
+        ge=0,
+        le=LONGEST_INTERVAL,
+        description="How often its disks are copied to another node; 0: never.",
+    )
+    on_host_shutdown: Literal["migrate", "stay"] = Field(
+        "stay",
+        description="Whether it moves to another node before its host shuts down or reboots.",
     )
     start: bool = Field(True, description="Whether it is started at once.")
 
@@ -171,6 +181,15 @@ class EditVm(OfVm):
     )
     on_node_loss: Literal["restart", "wait"] | None = Field(
         None, description="What becomes of it when its node is lost."
+    )
+    replicate_seconds: int | None = Field(
+        None,
+        ge=0,
+        le=LONGEST_INTERVAL,
+        description="How often its disks are copied to another node; 0: never, and its replica is removed.",
+    )
+    on_host_shutdown: Literal["migrate", "stay"] | None = Field(
+        None, description="Whether it moves to another node before its host shuts down or reboots."
     )
     eject: bool = Field(False, description="Take the installation medium out.")
 
@@ -258,6 +277,10 @@ class DrainNode(Request):
         description="Where they go. Null: each to the node that is best for it.",
     )
     reason: str = Field("", max_length=200, description="Why, for whoever looks.")
+    for_shutdown: bool = Field(
+        False,
+        description="Whether the host is about to shut down: only running machines with on_host_shutdown migrate move, and they come back when the node starts again.",
+    )
 
 
 class Execute(OfVm):

@@ -18,6 +18,7 @@ from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.placing.placing import Placing
 from novacron.orchestration.placing.rebalancing import Rebalancing
+from novacron.orchestration.replication.service import Replication
 
 if TYPE_CHECKING:
     from novacron.cluster.state.component import State
@@ -51,7 +52,12 @@ class Swarm:
         self.placing = Placing(parts, *known, peers, settings.fill_to)
         self.rebalancing = Rebalancing(parts, *known, settings.fill_to)
         self.drains = Drains(parts, self.host, self.neighbours, peers, settings.fill_to)
-        self.failover = FailoverService(parts, self.host, self.neighbours, settings, state, company)
+        self.replication = Replication(
+            parts, self.host, self.neighbours, peers, self.placing.fetching
+        )
+        self.failover = FailoverService(
+            parts, self.host, self.neighbours, self.replication, settings, state, company
+        )
 
     async def _tell(self, asked: JsonObject) -> JsonObject:
         await self._opened()

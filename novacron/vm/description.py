@@ -13,6 +13,8 @@ from pydantic import BaseModel, ConfigDict, Field
 
 NAME_PATTERN = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
 """A host name's label, and dots: the guest is given it as its host name."""
+LONGEST_INTERVAL = 7 * 86400
+"""Seconds between two copies to a replica."""
 
 
 def new_id() -> str:
@@ -126,6 +128,8 @@ class Taken(Stored):
     node_name: str
     at: float
     """Seconds since the epoch."""
+    replica_at: float | None = None
+    """As of when its disks were, if it went on from a replica."""
 
 
 class Machine(Hardware):
@@ -165,6 +169,10 @@ class Machine(Hardware):
     """What is kept free for it of a host's network."""
     on_node_loss: Literal["restart", "wait"] = "wait"
     """Whether another node starts it when its own is lost."""
+    replicate_seconds: int = 0
+    """Between two copies of its disks to another node; 0: there are none."""
+    on_host_shutdown: Literal["migrate", "stay"] = "stay"
+    """Whether it moves to another node before its host shuts down or reboots."""
     taken: Taken | None = None
     """How it came here, if so."""
     move: Move | None = None

@@ -167,7 +167,7 @@ async def copy(
     if image is None or not source.name == target.name == image.pool:
         await flatten(pools, source, layer, target, file, progress=progress)
         return
-    links = await _chain(source, layer, what)
+    links = await chain(source, layer, what)
     size = links[0]["virtual-size"]
     needed = sum(link["actual-size"] for link in links if Path(link["filename"]).name != image.file)
     await pools.require(target, needed, "a copy of a disk")
@@ -188,7 +188,7 @@ async def flatten(
     progress: Progress | None = None,
 ) -> None:
     """Make *file* in *target*: one qcow2 that stands on nothing, with all that *layer* shows."""
-    links = await _chain(source, layer, "copy a disk")
+    links = await chain(source, layer, "copy a disk")
     await pools.require(target, sum(link["actual-size"] for link in links), "a copy of a disk")
     async with making(target, file) as path:
         await qemu_img.convert(
@@ -250,7 +250,7 @@ async def drop_layer(
     what = "remove a snapshot's layer"
     path = pool.place(file)
     if await trio.Path(path).exists():
-        below = (await _chain(pool, file, what))[0]
+        below = (await chain(pool, file, what))[0]
         backing = below.get("backing-filename", "")
         format = below.get("backing-filename-format", "qcow2") if backing else ""
         for number, layer in enumerate(above):
@@ -278,7 +278,7 @@ async def fold(pool: Pool, file: str, progress: Progress | None = None) -> None:
     Raises VmConflictError: a running machine uses one of them.
     """
     what = "merge a snapshot's layer"
-    links = await _chain(pool, file, what)
+    links = await chain(pool, file, what)
     await qemu_img.commit(pool.place(file), what=what, progress=progress)
     await trio.to_thread.run_sync(sync, Path(links[1]["filename"]))
 
@@ -350,7 +350,7 @@ async def making(pool: Pool, file: str, *, replace: bool = False) -> AsyncIterat
             await trio.to_thread.run_sync(lambda: shutil.rmtree(place, ignore_errors=True))
 
 
-async def _chain(pool: Pool, file: str, what: str) -> list[dict[str, Any]]:
+async def chain(pool: Pool, file: str, what: str) -> list[dict[str, Any]]:
     """What is known of the disk *file* and all that it stands on.
 
     Raises:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from novacron.cli.stored import ArgumentError
 from novacron.cli.uploading import REFERENCE
+from novacron.text import seconds
 from novacron.units import MIB
 
 T = TypeVar("T")
@@ -77,6 +78,20 @@ def ready(text: str) -> str:
     if match is None or not 1 <= int(match[1]) <= 65535:
         raise argparse.ArgumentTypeError(f"{text!r}: write started, agent, or tcp:22 for a port")
     return typed
+
+
+def interval(text: str) -> int:
+    """Seconds of ``5m``, and 0 of ``off``; for argparse."""
+    from novacron.vm.description import LONGEST_INTERVAL
+
+    if text.strip().lower() in ("off", "no", "none", "never", "0"):
+        return 0
+    found = seconds(text)
+    if found is None or not 1 <= found <= LONGEST_INTERVAL:
+        raise argparse.ArgumentTypeError(
+            f"{text!r}: write a time from 1s to 7d with its unit, for example 5m, or off"
+        )
+    return round(found)
 
 
 def name(text: str) -> str:

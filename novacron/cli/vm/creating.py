@@ -17,6 +17,7 @@ from novacron.cli.transfer_arguments import rate
 from novacron.cli.uploading import image_for
 from novacron.cli.vm.arguments import (
     image_name,
+    interval,
     label,
     name,
     publish,
@@ -226,8 +227,21 @@ def _add_policy(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--on-node-loss",
         choices=("restart", "wait"),
-        help="when its node is lost: restart it on another, if all of it lies in shared pools, or wait "
-        "for that node (default of a new one: wait)",
+        help="when its node is lost: restart it on another, if all of it lies in shared pools or is "
+        "replicated, or wait for that node (default of a new one: wait)",
+    )
+    group.add_argument(
+        "--replicate",
+        type=interval,
+        metavar="INTERVAL",
+        help="copy what changed on its disks to another node that often: 30s, 5m, 1h; off: no replica "
+        "(default of a new one)",
+    )
+    group.add_argument(
+        "--on-host-shutdown",
+        choices=("migrate", "stay"),
+        help="whether it moves to another node before its host shuts down or reboots, and back "
+        "afterwards (default of a new one: stay)",
     )
     group.add_argument(
         "--after",
@@ -303,6 +317,8 @@ def _common(args: argparse.Namespace) -> dict[str, Any]:
         "restart": args.restart,
         "autostart": args.autostart,
         "on_node_loss": args.on_node_loss,
+        "replicate_seconds": args.replicate,
+        "on_host_shutdown": args.on_host_shutdown,
         "after": args.after,
         "ready": args.ready,
         "near": args.near,

@@ -191,12 +191,17 @@ _LABELS = {
     "uptime_seconds": "uptime",
     "size_bytes": "size",
     "used_bytes": "used",
+    "replicate_seconds": "replicate",
+    "possible_loss_seconds": "possible_loss",
+    "sent_bytes": "last_round",
 }
 
 
 def _value(name: str, value: Any) -> Any:
     if name == "publish":
         return [port_text(one) for one in value]
+    if name == "replica":
+        return readable(value)
     if isinstance(value, list) and value and isinstance(value[0], Mapping):
         return [readable(one) for one in value]
     if value is None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from novacron.vm.description import Image, Machine
 from novacron.vm.errors import VmConflictError
@@ -12,6 +12,8 @@ from novacron.vm.pools import Pool
 
 def obstacle(machine: Machine, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
     """Why no other node could start *machine*; empty: one can. *images*: those known here, by id."""
+    if machine.replicate_seconds:
+        return ""
     shared = {pool.name for pool in pools if pool.shared}
     for disk in machine.disks:
         if disk.pool not in shared:
@@ -26,13 +28,27 @@ def obstacle(machine: Machine, images: Mapping[str, Image], pools: Iterable[Pool
     return ""
 
 
-def check_survives(machine: Machine, images: Mapping[str, Image], pools: Iterable[Pool]) -> None:
-    """Raises VmConflictError: it is to start on another node when its own is lost, and could not."""
+def check_replicable(machine: Machine, pools: Iterable[Pool]) -> None:
+    """Raises VmConflictError: it is to have a replica, and has files in a shared pool."""
+    used = {machine.pool} | {layer.pool for layer in needed(machine)}
+    for pool in pools:
+        if machine.replicate_seconds and pool.shared and pool.name in used:
+            raise VmConflictError(
+                f"{machine.name} cannot have both a replica and files in the pool {pool.name}",
+                why="that pool is shared: after the loss of a node its files would be newer than the replica",
+                remedy="have all of it in shared pools, which needs no --replicate, or nothing of it",
+            )
+
+
+def check_survives(machine: Machine, images: Mapping[str, Image], pools: Sequence[Pool]) -> None:
+    """Raises VmConflictError: it is to outlive its node, and could not."""
+    check_replicable(machine, pools)
     if machine.on_node_loss == "restart" and (why := obstacle(machine, images, pools)):
         raise VmConflictError(
             f"{machine.name} cannot restart on another node",
             why=why,
-            remedy="have all of it in a pool that every node mounts, and name that in vm.shared_pools; "
+            remedy="have its disks copied to another node with --replicate 5m, or "
+            "have all of it in a pool that every node mounts, and name that in vm.shared_pools; "
             "`novacron pool` shows which are shared",
             key="vm.shared_pools",
         )

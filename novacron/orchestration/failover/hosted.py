@@ -19,6 +19,7 @@ from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.placing.judging import fleet, host_of, host_of_neighbour, need_of
+from novacron.orchestration.replication.service import Replication
 from novacron.placement.hosts import disk
 from novacron.vm.description import Image, Machine, Stored, Taken
 from novacron.vm.errors import VmUnavailableError
@@ -45,6 +46,8 @@ class _Description(Stored):
 
     machine: Machine
     images: tuple[Image, ...] = ()
+    holder: str = ""
+    """Id of the node that has its replica. Others may have older ones."""
 
 
 class HostedMachines:
@@ -53,6 +56,7 @@ class HostedMachines:
         parts: Parts,
         own: OwnHost,
         neighbours: Neighbours,
+        replication: Replication,
         settings: OrchestrationSettings,
     ) -> None:
         self._parts = parts
@@ -60,6 +64,8 @@ class HostedMachines:
         self._power = parts.power
         self._own = own
         self._neighbours = neighbours
+        self._replication = replication
+        self._promoting: set[str] = set()
         self._fill_to = settings.fill_to
         self._marked: set[str] = set()
         self._noticed: dict[str, str] = {}
@@ -84,7 +90,7 @@ class HostedMachines:
 
     def busy(self, id: str) -> bool:
         kind = self._parts.tasks.busy(id)
-        return bool(kind) and kind not in POWER
+        return (bool(kind) and kind not in POWER) or id in self._promoting
 
     def description(self, id: str) -> bytes | None:
         machine = self._inventory.machines.get(id)
@@ -97,7 +103,9 @@ class HostedMachines:
             return None
         needed = {machine.kernel, machine.initrd}
         images = [one for one in self._inventory.images.values() if one.id in needed]
-        return _Description(machine=machine, images=tuple(images)).model_dump_json().encode()
+        holder = self._replication.holder(id)
+        described = _Description(machine=machine, images=tuple(images), holder=holder)
+        return described.model_dump_json().encode()
 
     def obstacle(self, machine: Machine) -> str:
         return obstacle(machine, self._inventory.images, self._parts.pools.all())
@@ -151,7 +159,18 @@ class HostedMachines:
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
         described = _Description.model_validate_json(description)
-        machine = described.machine
+        if described.holder != self._neighbours.own.id:
+            await self._record(described, lost, None)
+            return
+        self._promoting.add(id)
+        try:
+            async with self._replication.holding.promoted(described.machine) as (machine, at):
+                await self._record(_Description(machine=machine), lost, at)
+        finally:
+            self._promoting.discard(id)
+
+    async def _record(self, described: _Description, lost: str, replica_at: float | None) -> None:
+        machine, id = described.machine, described.machine.id
         changes: list[Change] = []
         update: dict[str, object] = {"move": None, "restart_needed": False}
         for part in ("kernel", "initrd"):
@@ -164,7 +183,12 @@ class HostedMachines:
                 changes += putting
         if lost:
             names = {one.node.id: one.node.name for one in self._neighbours.known()}
-            update["taken"] = Taken(node=lost, node_name=names.get(lost, lost[:8]), at=time.time())
+            update["taken"] = Taken(
+                node=lost,
+                node_name=names.get(lost, lost[:8]),
+                at=time.time(),
+                replica_at=replica_at,
+            )
         machine = machine.model_copy(update=update)
         await self._parts.records.apply(*changes, self._inventory.putting(machine), _mark(id))
         self._marked.add(id)
@@ -191,8 +215,18 @@ class HostedMachines:
         machine = self._inventory.machines.get(id)
         if machine is None or machine.wanted != "running" or self.runs(id):
             return
-        async with self._starts:
-            await self._power.start(machine)
+        try:
+            async with self._starts:
+                await self._power.start(machine)
+        except NovaCronError as exc:
+            if not machine.replicate_seconds:
+                raise
+            # No other node has its disks: it stays here, for its policy or its operator to start it.
+            self._power.last_exit[id] = f"it did not start from its replica: {exc}"
+            log.error(
+                "a machine does not start from its replica: %s", exc, extra={"vm": machine.name}
+            )
+            return
         if machine.taken is not None:
             self._parts.events.publish(
                 "vm", id, machine.name, state="running", taken_from=machine.taken.node_name
@@ -209,6 +243,8 @@ class HostedMachines:
         if guest is not None:
             # At once: it must not write out what it holds.
             await guest.kill()
+        if machine is not None and machine.replicate_seconds:
+            await self._replication.superseded(machine)
         # Without a record nobody starts it again.
         await self._inventory.drop(id)
         if guest is not None:
@@ -235,7 +271,11 @@ class HostedMachines:
         decided = await fleet(hosts, self._fill_to)
         found: dict[str, int | str] = {}
         for id, body in described.items():
-            machine = _Description.model_validate_json(body).machine
+            description = _Description.model_validate_json(body)
+            machine = description.machine
+            if machine.replicate_seconds:
+                found[id] = await self._rank_replicated(description)
+                continue
             runs = machine.wanted == "running"
             need = need_of(machine, own, runs=runs)
             mounted = {disk(pool): 0.0 for pool in _pools(machine)}
@@ -245,6 +285,7 @@ class HostedMachines:
                 found[id] = decision.excluded.get(own.id, "another node is better for it")
                 continue
             try:
+                self._parts.admission.check_cordon(machine.name)
                 await self._check(machine, runs=runs)
             except NovaCronError as exc:
                 found[id] = str(exc)
@@ -252,9 +293,19 @@ class HostedMachines:
                 found[id] = order.index(own.id)
         return found
 
+    async def _rank_replicated(self, described: _Description) -> int | str:
+        """One node alone can run it, which therefore does so even if it is cordoned."""
+        if described.holder != self._neighbours.own.id:
+            return "its replica is on another node" if described.holder else "it has no replica"
+        try:
+            machine = await self._replication.holding.fitted(described.machine)
+            await self._check(machine, runs=machine.wanted == "running")
+        except NovaCronError as exc:
+            return str(exc)
+        return 0
+
     async def _check(self, machine: Machine, *, runs: bool) -> None:
         """Raises NovaCronError: it cannot be here."""
-        self._parts.admission.check_cordon(machine.name)
         self._inventory.check_name(machine.name)
         await self._parts.building.check(machine)
         if why := obstacle(machine, {}, self._parts.pools.all()):

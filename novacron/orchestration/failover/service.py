@@ -13,6 +13,7 @@ from novacron.orchestration.failover.hosted import POWER, HostedMachines
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.parts import Parts
+from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.tasks import Task
 from novacron.vm.description import Machine
 from novacron.vm.errors import VmUnavailableError
@@ -38,6 +39,7 @@ class FailoverService:
         parts: Parts,
         own: OwnHost,
         neighbours: Neighbours,
+        replication: Replication,
         settings: OrchestrationSettings,
         state: State | None,
         company: Callable[[], Awaitable[None]],
@@ -46,19 +48,26 @@ class FailoverService:
         self._neighbours = neighbours
         self._state = state
         self._company = company
-        self._hosted = HostedMachines(parts, own, neighbours, settings)
+        self._hosted = HostedMachines(parts, own, neighbours, replication, settings)
+        self._replication = replication
         self._engine: Failover | None = None
         self._begun = trio.Event()
 
     async def open(self) -> None:
         """From here on no machine starts here that another node may have. Raises DatabaseError."""
         await self._hosted.open()
+        await self._replication.open()
         self._parts.power.deadline = self._deadline
         self._parts.tasks.before = self._before
         self._parts.agent.settled = self._settled
         self._parts.machines.exposed = self.exposed
 
     async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._replication.run)
+            await self._run_engine()
+
+    async def _run_engine(self) -> None:
         if self._state is None:
             return
         if not self._hosted.marked():
@@ -103,6 +112,7 @@ class FailoverService:
     async def _before(self, task: Task) -> None:
         """What changes a machine has it for itself: another node would start it from half of the change."""
         for id in task.holds:
+            await self._replication.give_way(id)
             if id in self._hosted.marked():
                 with trio.move_on_after(PATIENCE):
                     await self._settled(id)
@@ -117,6 +127,8 @@ class FailoverService:
             return ""
         if why := self._hosted.obstacle(machine):
             return why
+        if machine.replicate_seconds and not self._replication.holder(machine.id):
+            return "no other node has a replica of it yet"
         if self._engine is None:
             return "this node knows no other"
         return self._engine.why_not() or self._engine.exposed(machine.id)

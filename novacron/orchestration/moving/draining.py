@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING
+import logging
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -23,6 +24,13 @@ from novacron.vm.errors import VmConflictError, VmError
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
 
+log = logging.getLogger("novacron.orchestration")
+
+SHUTDOWN: Final = "its host shuts down; this ends when the node starts again"
+"""The reason by which a node knows the cordon that is its own to end."""
+REUNION: Final = 60.0
+"""Seconds that a node waits for all others after its start, before it asks those that are there."""
+
 
 class Drains:
     def __init__(
@@ -36,6 +44,7 @@ class Drains:
         self._neighbours = neighbours
         self._peers = peers
         self._fill_to = fill_to
+        self._shuts_down = False
         tasks = self._tasks = parts.tasks
         tasks.handle("node.drain", self._drain, idle=True)
         tasks.handle("node.undrain", self._undrain, idle=True)
@@ -46,17 +55,44 @@ class Drains:
         """Let no machine come any more, and move those that are here to other nodes."""
         if wanted.to is not None:
             await self._peers.find(wanted.to)
+        self._shuts_down |= wanted.for_shutdown
         for task in self._tasks.list("active"):
-            if task["kind"] in ("node.drain", "node.undrain"):
+            if wanted.for_shutdown and task["kind"] in ("node.drain", "node.undrain"):
+                # A host that shuts down cannot be asked to try again later.
+                with contextlib.suppress(VmConflictError):
+                    await self._tasks.cancel(task["id"])
+            elif task["kind"] in ("node.drain", "node.undrain"):
                 raise VmConflictError(
                     "this node is being drained or undrained already",
                     why=f"by the task {task['id'][:8]}",
                     remedy=f"wait for it, or end it: novacron task cancel {task['id'][:8]}",
                 )
-        await self._admission.cordon(wanted.reason or "it is drained")
+        if not wanted.for_shutdown:
+            await self._admission.cordon(wanted.reason or "it is drained")
+        elif self._machines(for_shutdown=True) and not self._admission.view([])["cordoned"]:
+            await self._admission.cordon(SHUTDOWN)
         return await self._tasks.submit(
-            "node.drain", "", wanted.model_dump(), caller=caller, resumes=True
+            "node.drain", "", wanted.model_dump(), caller=caller, resumes=not wanted.for_shutdown
         )
+
+    async def after_start(self) -> None:
+        """Undo a drain for a shutdown. An operator's cordon stays."""
+        if not self._was_shut_down():
+            return
+        with trio.move_on_after(REUNION):
+            while True:
+                others = await self._neighbours.look()
+                if others and all(one.state != "silent" for one in others):
+                    break
+                await trio.sleep(1)
+        try:
+            if self._was_shut_down():
+                await self.undrain("")
+        except NovaCronError as exc:
+            log.warning("machines that left for a shutdown stay where they are: %s", exc)
+
+    def _was_shut_down(self) -> bool:
+        return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN
 
     async def undrain(self, caller: str) -> Task:
         """Let machines come again, and have those back that :meth:`drain` moved away."""
@@ -71,7 +107,7 @@ class Drains:
         """Where each machine would go, without moving any."""
         moves = []
         others = await self._others(wanted.to)
-        for machine in self._machines():
+        for machine in self._machines(for_shutdown=wanted.for_shutdown):
             node, why = await self._place(machine, others)
             moves.append({"vm": machine.name, "node": node.name if node else None, "why": why})
         return {"moves": moves}
@@ -80,7 +116,7 @@ class Drains:
 
     async def _drain(self, running: Running) -> None:
         arguments = running.task.arguments
-        machines = self._machines()
+        machines = self._machines(for_shutdown=arguments.get("for_shutdown", False))
         moved, stayed = [], {}
         for number, machine in enumerate(machines):
             running.progress(f"moving {machine.name}", number, len(machines), "machines")
@@ -118,13 +154,15 @@ class Drains:
         error = done.error or {}
         return error.get("why") or error.get("what") or f"its move was {done.state}"
 
-    def _machines(self) -> list[Machine]:
+    def _machines(self, *, for_shutdown: bool) -> list[Machine]:
         """Those that run first: they are what others miss."""
         return sorted(
             (
                 one
                 for one in self._inventory.machines.values()
                 if one.move is None or one.move.state == "arrived"
+                if not for_shutdown
+                or (one.on_host_shutdown == "migrate" and one.id in self._power.guests)
             ),
             key=lambda one: (one.id not in self._power.guests, one.name.lower()),
         )

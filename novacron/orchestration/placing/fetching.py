@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -19,7 +19,7 @@ from novacron.orchestration.inventory import Inventory
 from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.outcome import check_done
 from novacron.orchestration.requests import CreateVm
-from novacron.orchestration.tasks import Running, Tasks
+from novacron.orchestration.tasks import Tasks
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.description import Image
@@ -113,10 +113,12 @@ class Fetching:
 
     # --- Fetching --------------------------------------------------------------------------------
 
-    async def fetch(self, running: Running, source: Source) -> None:
+    async def fetch(
+        self, source: Source, caller: str, progress: Callable[..., None] = lambda *told: None
+    ) -> None:
         """Raises NovaCronError: it could not be had."""
         image = source.image
-        running.progress(f"waiting for the image {image.name}")
+        progress(f"waiting for the image {image.name}")
         async with self._turns[image.sha256]:
             if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
                 return
@@ -129,8 +131,8 @@ class Fetching:
                     image.sha256,
                     image.file_bytes,
                     LOCAL,
-                    running.task.caller,
-                    _chunks(running, source, stream),
+                    caller,
+                    _chunks(progress, source, stream),
                     image.name,
                 )
             check_done(await self._tasks.ended(task.id))
@@ -161,11 +163,13 @@ class Fetching:
         await stream.send_eof()
 
 
-async def _chunks(running: Running, source: Source, stream: ByteStream) -> AsyncIterator[bytes]:
+async def _chunks(
+    progress: Callable[..., None], source: Source, stream: ByteStream
+) -> AsyncIterator[bytes]:
     name, size, done = source.image.name, source.image.file_bytes, 0
     while data := await stream.receive_some(MIB):
         done += len(data)
-        running.progress(f"fetching {name} from {source.node.name}", done, size, "bytes")
+        progress(f"fetching {name} from {source.node.name}", done, size, "bytes")
         yield bytes(data)
     if done < size:
         raise VmUnavailableError(

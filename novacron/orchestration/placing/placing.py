@@ -69,7 +69,7 @@ class Placing:
         self._forwarder = forwarder
         self._peers = peers
         self._fill_to = fill_to
-        self._fetching = Fetching(
+        self.fetching = Fetching(
             parts.inventory, parts.pools, parts.images, parts.tasks, neighbours, peers
         )
         parts.tasks.handle("vm.fetch", self._fetch, idle=True)
@@ -84,6 +84,10 @@ class Placing:
         Raises NovaCronError: no node can take it, and nothing was made.
         """
         if here:
+            if wanted.cpu_model is None and self._peers.all():
+                others = [one.host for one in await self._neighbours.look()]
+                model = common_model([await self._own.status(), *others])
+                wanted = wanted.model_copy(update={"cpu_model": model})
             return await self._create_here(wanted, caller)
         if not self._peers.all():
             return await self._create_here(self._named(wanted, ()), caller)
@@ -113,7 +117,7 @@ class Placing:
         neighbours = await self._neighbours.look()
         own = await self._own.status()
         wanted = self._named(wanted, neighbours)
-        images = self._fetching.needed(wanted)
+        images = self.fetching.needed(wanted)
         hosts = [
             host_of(own, self._machines.list()),
             *map(host_of_neighbour, neighbours),
@@ -215,7 +219,7 @@ class Placing:
     # --- Making one here, with images from elsewhere ---------------------------------------------
 
     async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
-        missing = await self._fetching.missing(wanted)
+        missing = await self.fetching.missing(wanted)
         if not missing:
             task = await self._machines.create(wanted, caller)
             return {"task": self._tasks.view(task.id)}
@@ -236,7 +240,8 @@ class Placing:
         """Get the images, then make the machine."""
         arguments = running.task.arguments
         for node, image in arguments["sources"]:
-            await self._fetching.fetch(running, Source(Node(**node), HeldImage(**image)))
+            source = Source(Node(**node), HeldImage(**image))
+            await self.fetching.fetch(source, running.task.caller, running.progress)
         running.progress("making the machine")
         wanted = CreateVm.model_validate(arguments["wanted"])
         task = await self._machines.create(wanted, running.task.caller)

@@ -156,6 +156,10 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
+    # The node of a machine keeps its replica on another one. The stream of each round is recorded.
+    "replica.begin": Rule(None, node=True),
+    "replica.find": Rule(None, node=True),
+    "replica.drop": Rule(None, node=True, changes=True),
     # What a host has and which machines are on it; and what follows the beginning of a long answer.
     "host.read": Rule(None, node=True),
     # An image, for a machine that is made on the node that asks.

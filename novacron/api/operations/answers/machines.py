@@ -16,6 +16,18 @@ class PublishedPortView(Answer):
     guest_port: int
 
 
+class ReplicaView(Answer):
+    """The copy of a machine's disks on another node."""
+
+    node: str | None = Field(description="Name of that node; null: no copy is whole yet.")
+    copied_at: float | None = Field(description="As of when it is; seconds since the epoch.")
+    possible_loss_seconds: float | None = Field(
+        description="Its age: what the machine wrote in that time would be lost with its node."
+    )
+    sent_bytes: int = Field(description="What the last round took.")
+    why: str = Field(description="Why it falls behind; else empty.")
+
+
 class VmSummary(Answer):
     """A virtual machine in short."""
 
@@ -65,10 +77,24 @@ class VmSummary(Answer):
     on_node_loss: Literal["restart", "wait"] = Field(
         "wait", description="What becomes of it when its node is lost. restart: another starts it."
     )
+    exposed: str = Field(
+        "",
+        description="Why no other node would start it now, although on_node_loss is restart; else empty.",
+    )
+    on_host_shutdown: Literal["migrate", "stay"] = Field(
+        "stay", description="Whether it moves to another node before its host shuts down."
+    )
+    replicate_seconds: int | None = Field(
+        None, description="How often its disks are copied to another node; null: never."
+    )
+    replica: ReplicaView | None = Field(None, description="Null: it is to have none.")
     taken_from: str | None = Field(
         None, description="Name of the lost node that this one has taken it from."
     )
     taken_at: float | None = Field(None, description="When; seconds since the epoch.")
+    taken_replica_at: float | None = Field(
+        None, description="As of when its disks were, if it went on from a replica then."
+    )
     created_at: float = Field(description="Seconds since the epoch.")
     restarts: int = Field(description="By the node, since its operator started it.")
     last_exit: str | None = Field(description="How it ended last, in a sentence.")
@@ -126,10 +152,6 @@ class Vm(VmSummary):
     initrd: str | None = Field(description="Id of the image with its initial file system.")
     append: str = Field(description="The kernel's command line.")
     display: Literal["none", "vnc"]
-    exposed: str = Field(
-        "",
-        description="Why no other node would start it now, although on_node_loss is restart; else empty.",
-    )
     console_log: str = Field(description="File on this host with what the serial console showed.")
     sockets: Sockets
 

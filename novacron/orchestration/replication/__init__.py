@@ -1,0 +1,1 @@
+"""Replicas: the disks of a machine, copied to another node in rounds."""

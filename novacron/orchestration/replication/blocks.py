@@ -1,0 +1,152 @@
+"""The stream of one round: what makes the disks of a replica equal to those of its machine.
+
+Where QEMU knows what was written since the last round, that is sent. Otherwise both sides read what they have and
+compare digests, so that what a replica held before never matters for what it holds afterwards.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.units import KIB, MIB
+from novacron.vm import nbd
+from novacron.vm.point_in_time import View
+
+BLOCK: Final = 64 * KIB
+"""What is compared and sent as one: a cluster of qcow2."""
+PIECE: Final = 8 * MIB
+"""What is read at once."""
+STRETCH: Final = 64 * MIB
+"""Bytes that a replica takes between two looks at its pool's free space."""
+FAILURES: Final = (NovaCronError, OSError, trio.BrokenResourceError, trio.TooSlowError)
+"""What may end a round."""
+
+_FRAME: Final = struct.Struct(">cBQI")
+"""Kind, number of the disk, offset, length."""
+_DATA, _ZEROES, _COMPARE, _END = b"D", b"Z", b"C", b"E"
+_DIGEST: Final = hashlib.sha256().digest_size
+
+
+def reason(failure: Exception) -> str:
+    """One of :data:`FAILURES` in words."""
+    if isinstance(failure, trio.TooSlowError):
+        return f"nothing moved for {nbd.PATIENCE:g} s"
+    return str(failure) or "the connection broke"
+
+
+class Sender:
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+        self.sent_bytes = 0
+
+    async def send(self, number: int, view: View) -> None:
+        """What the replica lacks of one disk."""
+        for span in _cut(0, view.size_bytes, nbd.LONGEST):
+            for offset, length, flags in await view.export.extents(*span):
+                if not view.tracked and flags & nbd.ZERO:
+                    await self._frame(_ZEROES, number, offset, length)
+                elif not view.tracked or flags & nbd.DIRTY:
+                    for piece in _cut(offset, length, PIECE):
+                        await self._piece(number, view, *piece)
+
+    async def end(self) -> None:
+        """Return once the other node has the round on its disk."""
+        await self._frame(_END, 0, 0, 0)
+        await _receive(self._stream, len(_END))
+
+    async def _piece(self, number: int, view: View, offset: int, length: int) -> None:
+        if not view.tracked:
+            # First, so that both sides read at the same time.
+            await self._frame(_COMPARE, number, offset, length)
+        data = await view.export.read(offset, length)
+        kinds = await trio.to_thread.run_sync(_kinds, data)
+        if not view.tracked:
+            own = await trio.to_thread.run_sync(_digests, data)
+            theirs = await _receive(self._stream, len(own) * _DIGEST)
+            for index, digest in enumerate(own):
+                if theirs.startswith(digest, index * _DIGEST):
+                    kinds[index] = b""
+        start = 0
+        for kind, run in groupby(kinds):
+            part = data[start : start + BLOCK * len(list(run))]
+            if kind:
+                content = bytes(part) if kind == _DATA else b""
+                await self._frame(kind, number, offset + start, len(part), content)
+            start += len(part)
+
+    async def _frame(
+        self, kind: bytes, number: int, offset: int, length: int, data: bytes = b""
+    ) -> None:
+        with trio.fail_after(nbd.PATIENCE):
+            await self._stream.send_all(_FRAME.pack(kind, number, offset, length) + data)
+        self.sent_bytes += len(data)
+
+
+async def receive(
+    stream: trio.abc.Stream,
+    disks: Sequence[nbd.Export],
+    check_room: Callable[[int], Awaitable[None]],
+) -> None:
+    """Write a round to *disks*, durably. *check_room* raises where the disk of that number may not grow."""
+    unflushed = 0
+    while True:
+        kind, number, offset, length = _FRAME.unpack(await _receive(stream, _FRAME.size))
+        if kind == _END:
+            break
+        most = {_DATA: PIECE, _COMPARE: PIECE, _ZEROES: nbd.LONGEST}.get(kind, 0)
+        if number >= len(disks) or not 0 < length <= most:
+            raise trio.BrokenResourceError("the other node sends what means nothing here")
+        disk = disks[number]
+        if kind == _COMPARE:
+            digests = await trio.to_thread.run_sync(_digests, await disk.read(offset, length))
+            with trio.fail_after(nbd.PATIENCE):
+                await stream.send_all(b"".join(digests))
+        elif kind == _ZEROES:
+            # Zeroes in a hole would take space in the file's tables.
+            for extent in await disk.extents(offset, length):
+                if not extent.flags & nbd.ZERO:
+                    await disk.zero(extent.offset, extent.length)
+        else:
+            await disk.write(offset, await _receive(stream, length))
+            unflushed += length
+            if unflushed >= STRETCH:
+                unflushed = 0
+                await disk.flush()
+                await check_room(number)
+    for disk in disks:
+        await disk.flush()
+
+
+async def confirm(stream: trio.abc.Stream) -> None:
+    """What :meth:`Sender.end` waits for."""
+    await stream.send_all(_END)
+
+
+async def _receive(stream: trio.abc.Stream, count: int) -> bytes:
+    with trio.fail_after(nbd.PATIENCE):
+        return await nbd.receive_exactly(stream, count)
+
+
+def _cut(offset: int, length: int, most: int) -> Iterator[tuple[int, int]]:
+    end = offset + length
+    return ((start, min(most, end - start)) for start in range(offset, end, most))
+
+
+def _blocks(data: memoryview) -> Iterator[memoryview]:
+    return (data[start : start + BLOCK] for start in range(0, len(data), BLOCK))
+
+
+def _digests(data: memoryview) -> list[bytes]:
+    return [hashlib.sha256(block).digest() for block in _blocks(data)]
+
+
+def _kinds(data: memoryview) -> list[bytes]:
+    zeroes = bytes(BLOCK)
+    return [_ZEROES if zeroes.startswith(block) else _DATA for block in _blocks(data)]

@@ -1,0 +1,326 @@
+"""Keeps a replica of each machine of this node that is to have one: where, when, and its removal."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections import Counter
+from math import inf
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import Put, Remove
+from novacron.errors import NovaCronError
+from novacron.orchestration.failover.fitness import check_replicable
+from novacron.orchestration.hosts.neighbours import Neighbours
+from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.moving.peers import Node, Peers
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.placing.fetching import Fetching
+from novacron.orchestration.placing.judging import fleet, host_of_neighbour, need_of
+from novacron.orchestration.replication import files
+from novacron.orchestration.replication.blocks import FAILURES, reason
+from novacron.orchestration.replication.holding import DROP, FIND, Holding
+from novacron.orchestration.replication.sending import SOON, send_round
+from novacron.vm import point_in_time
+from novacron.vm.description import Machine, Stored
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.hypervisor import START_DEADLINE
+
+log = logging.getLogger("novacron.replication")
+
+KIND: Final = "replicated"
+LOOK: Final = 0.5
+"""Seconds between two looks at whether a round is due."""
+AGAIN: Final = 2.0
+"""Seconds before a round that failed is tried again; doubled up to :data:`LONGEST_AGAIN`."""
+LONGEST_AGAIN: Final = 60.0
+PATIENCE: Final = 300.0
+"""Seconds of failing rounds after which another node gets the replica: a reboot is not to cost a whole copy."""
+PARALLEL: Final = 4
+"""Rounds at once."""
+SWEEP: Final = 3600.0
+
+
+class _Replicated(Stored):
+    """What other nodes have of one machine. It outlives the machine until they have removed that."""
+
+    id: str
+    holder: str = ""
+    """Id of the node that has the last whole round."""
+    holder_name: str = ""
+    at: float | None = None
+    sent_bytes: int = 0
+    nodes: frozenset[str] = frozenset()
+    """Ids of all that were sent anything."""
+
+
+class _Rounds:
+    """How those of one machine go in this run of the node."""
+
+    def __init__(self) -> None:
+        self.turn = trio.Lock()
+        self.scope = trio.CancelScope()
+        self.released = False
+        """Whether it is known that no round has left anything in QEMU."""
+        self.began = -inf
+        """When the last good one did, by Trio's clock."""
+        self.failing_since = inf
+        self.failures: Counter[str] = Counter()
+        """Since the last good one, by the ids of the nodes."""
+        self.not_before = -inf
+        self.why = ""
+
+
+class Replication:
+    def __init__(
+        self, parts: Parts, own: OwnHost, neighbours: Neighbours, peers: Peers, fetching: Fetching
+    ) -> None:
+        self._parts = parts
+        self._machines = parts.inventory.machines
+        self._own = own
+        self._neighbours = neighbours
+        self._peers = peers
+        self.holding = Holding(parts, peers, fetching)
+        self._records: dict[str, _Replicated] = {}
+        self._rounds: dict[str, _Rounds] = {}
+        self._slots = trio.CapacityLimiter(PARALLEL)
+
+    async def open(self) -> None:
+        """Raises DatabaseError."""
+        for body in await self._parts.records.load(KIND):
+            record = _Replicated.model_validate_json(body)
+            self._records[record.id] = record
+            self._rounds[record.id] = _Rounds()
+        await self.holding.open()
+        self._parts.machines.replica = self.view
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._sweep)
+            for id in self._rounds:
+                nursery.start_soon(self._attend, id)
+            while True:
+                position = self._parts.events.number - 1
+                for id in self._machines.keys() - self._rounds.keys():
+                    if self._wanted(id):
+                        self._rounds[id] = _Rounds()
+                        nursery.start_soon(self._attend, id)
+                await self._parts.events.read(position, SWEEP, "vm")
+                await trio.sleep(LOOK / 5)
+
+    async def _sweep(self) -> None:
+        while True:
+            with contextlib.suppress(OSError):
+                await files.remove_superseded(self._parts.pools)
+            await trio.sleep(SWEEP)
+
+    # --- What others ask ---------------------------------------------------------------------------
+
+    def holder(self, id: str) -> str:
+        """Id of the node that the machine could go on at; empty: there is none."""
+        return self._record(id).holder
+
+    def view(self, machine: Machine) -> JsonObject | None:
+        if not machine.replicate_seconds:
+            return None
+        record, rounds = self._record(machine.id), self._rounds.get(machine.id)
+        first = "" if record.holder else "its first copy is not whole yet"
+        return {
+            "node": record.holder_name or None,
+            "copied_at": record.at,
+            "possible_loss_seconds": record.at and max(0.0, time.time() - record.at),
+            "sent_bytes": record.sent_bytes,
+            "why": (rounds.why if rounds else "") or first,
+        }
+
+    async def give_way(self, id: str) -> None:
+        """A task is about to work on the machine: cut its round, and make one as soon as the task has ended."""
+        rounds = self._rounds.get(id)
+        if rounds is not None:
+            rounds.scope.cancel()
+            async with rounds.turn:
+                rounds.began = -inf
+                # A QEMU that hangs must still be possible to stop.
+                with contextlib.suppress(*FAILURES):
+                    await self._release(id, rounds)
+
+    async def superseded(self, machine: Machine) -> None:
+        """Another node goes on with *machine* from its replica. Its QEMU here was killed."""
+        rounds = self._rounds.get(machine.id, _Rounds())
+        rounds.scope.cancel()
+        async with rounds.turn:
+            if record := self._records.get(machine.id):
+                # That node may not have made the replica its own yet: it is not told to remove it.
+                await self._keep(_Replicated(id=machine.id, nodes=record.nodes - {record.holder}))
+            about = {"vm": machine.name}
+            try:
+                for place in await files.set_aside(self._parts.pools, machine):
+                    text = (
+                        "a machine went on from its replica: its old disks stay in %s for %d days"
+                    )
+                    log.warning(text, place, files.KEPT_DAYS, extra=about)
+            except FAILURES as exc:
+                log.error("cannot set the old disks of a machine aside: %s", exc, extra=about)
+
+    # --- Rounds ------------------------------------------------------------------------------------
+
+    def _wanted(self, id: str) -> Machine | None:
+        machine = self._machines.get(id)
+        return machine if machine is not None and machine.replicate_seconds else None
+
+    def _due(self, id: str, rounds: _Rounds) -> Machine | None:
+        machine = self._wanted(id)
+        if machine is None or trio.current_time() < rounds.began + machine.replicate_seconds:
+            return None
+        moves = machine.move is not None and machine.move.state != "arrived"
+        return None if moves or self._parts.tasks.busy(id) else machine
+
+    async def _attend(self, id: str) -> None:
+        rounds = self._rounds[id]
+        while self._wanted(id) or id in self._records:
+            if not self._wanted(id):
+                with contextlib.suppress(*FAILURES):
+                    await self._retire(id)
+                await trio.sleep(AGAIN if id in self._records else 0)
+            elif trio.current_time() >= rounds.not_before and self._due(id, rounds):
+                async with self._slots, rounds.turn:
+                    await self._try(id, rounds)
+                if not rounds.why:
+                    with contextlib.suppress(*FAILURES):
+                        await self._remove_others(id)
+            await trio.sleep(LOOK)
+        del self._rounds[id]
+
+    async def _try(self, id: str, rounds: _Rounds) -> None:
+        machine = self._due(id, rounds)
+        if machine is None:
+            return
+        began, node = trio.current_time(), Node("", "")
+        try:
+            with trio.CancelScope() as rounds.scope:
+                self._parts.power.deadline(id, machine.name)
+                check_replicable(machine, self._parts.pools.all())
+                if guest := self._parts.power.guests.get(id):
+                    await guest.reached(START_DEADLINE)
+                await self._release(id, rounds)
+                node = await self._choose(machine, rounds)
+                rounds.released = False
+                await self._round(machine, node)
+                if rounds.why:
+                    log.info("a replica is up to date again", extra={"vm": machine.name})
+                rounds.began, rounds.failing_since, rounds.why = began, inf, ""
+                rounds.failures.clear()
+        except FAILURES as exc:
+            why = f"{node.name}: {reason(exc)}" if node.id else reason(exc)
+            if why != rounds.why:
+                log.warning("a replica falls behind: %s", why, extra={"vm": machine.name})
+            pause = min(LONGEST_AGAIN, AGAIN * 2 ** min(rounds.failures.total(), 10))
+            rounds.not_before = trio.current_time() + min(pause, machine.replicate_seconds)
+            rounds.failures[node.id] += 1
+            rounds.failing_since = min(rounds.failing_since, trio.current_time())
+            rounds.why = why
+        finally:
+            # Also when the node stops: QEMU would go on saving whatever the guest overwrites.
+            with trio.move_on_after(SOON, shield=True), contextlib.suppress(*FAILURES):
+                await self._release(id, rounds)
+        if id in self._machines:
+            self._parts.events.publish("vm", id, machine.name, replica=self.view(machine))
+
+    async def _round(self, machine: Machine, node: Node) -> None:
+        record = self._record(machine.id)
+        record = record.model_copy(update={"nodes": record.nodes | {node.id}})
+        await self._keep(record)
+        own = self._neighbours.own
+        at, sent = await send_round(self._parts, self._peers, own, node.id, machine)
+        done = {"holder": node.id, "holder_name": node.name, "at": at, "sent_bytes": sent}
+        await self._keep(record.model_copy(update=done))
+
+    async def _release(self, id: str, rounds: _Rounds) -> None:
+        if not rounds.released and (machine := self._machines.get(id)):
+            guest = self._parts.power.guests.get(id)
+            await point_in_time.release(self._parts.pools, machine, guest)
+            rounds.released = True
+
+    async def _choose(self, machine: Machine, rounds: _Rounds) -> Node:
+        """The node that has the replica, or the best one for it. Raises VmUnavailableError: there is none."""
+        nodes = {node.id: node for node in self._peers.all()}
+        holder = nodes.get(self.holder(machine.id))
+        if holder is not None and trio.current_time() < rounds.failing_since + PATIENCE:
+            return holder
+        # The emptiest hosts first: the machine may have to run there.
+        hosts = await fleet(map(host_of_neighbour, await self._neighbours.look()), 0.0)
+        own = await self._own.status()
+        decision = hosts.decide(need_of(machine, own, runs=True))
+        if not decision.candidates:
+            decision = hosts.decide(need_of(machine, own, runs=False)._replace(apart=False))
+        order = [candidate.host.id for candidate in decision.candidates]
+        refusals = dict(decision.excluded)
+        # A decision names the best few alone, and the replica of a machine that has moved may be anywhere.
+        order += sorted(nodes.keys() - set(order) - refusals.keys())
+        held = {holder.id: True} if holder else {}
+
+        async def ask(node: str) -> None:
+            try:
+                said = await self._peers.ask(node, FIND, {"id": machine.id}, within=SOON)
+                held[node] = bool(said["held"])
+            except NovaCronError as exc:
+                refusals[node] = exc.why or exc.what
+
+        async with trio.open_nursery() as nursery:
+            for node in order:
+                nursery.start_soon(ask, node)
+        load = Counter(node for record in self._records.values() for node in record.nodes)
+        if able := [id for id in (*order, *held) if id in held and id in nodes]:
+            return nodes[min(able, key=lambda id: (rounds.failures[id], not held[id], load[id]))]
+        raise VmUnavailableError(
+            f"no node takes a replica of {machine.name}",
+            why="; ".join(f"{one.name}: {refusals[id]}" for id, one in nodes.items())
+            or "there is no other node",
+            remedy="`novacron nodes` shows how they are",
+        )
+
+    # --- Removing ----------------------------------------------------------------------------------
+
+    async def _retire(self, id: str) -> None:
+        """The machine is gone from here, or wants no replica any more."""
+        await self.give_way(id)
+        await self._keep(_Replicated(id=id, nodes=self._record(id).nodes))
+        if self._record(id).nodes & self._peers.sees().keys():
+            for one in await self._neighbours.look():
+                for vm in one.machines:
+                    if vm["id"] == id and vm.get("replica") and not vm["replica"]["node"]:
+                        # It has moved there, and that node builds on the replica that there is.
+                        return
+        await self._remove_others(id)
+
+    async def _remove_others(self, id: str) -> None:
+        """Have all but the holder remove what they have. Those that are away are told another time."""
+        known, seen = {node.id for node in self._peers.all()}, self._peers.sees()
+        if self.holder(id):
+            await self.holding.remove(id)
+        for node in self._record(id).nodes - {self.holder(id)}:
+            if node in seen:
+                await self._peers.ask(node, DROP, {"id": id})
+            elif node in known or not seen:
+                continue
+            record = self._record(id)
+            await self._keep(record.model_copy(update={"nodes": record.nodes - {node}}))
+
+    def _record(self, id: str) -> _Replicated:
+        return self._records.get(id) or _Replicated(id=id)
+
+    async def _keep(self, record: _Replicated) -> None:
+        id = record.id
+        if record == self._record(id):
+            return
+        with trio.CancelScope(shield=True):
+            if record.nodes:
+                await self._parts.records.apply(Put(KIND, id, None, record.model_dump_json()))
+                self._records[id] = record
+            else:
+                await self._parts.records.apply(Remove(KIND, id))
+                self._records.pop(id, None)
