@@ -52,6 +52,7 @@ COMMANDS = {
     "image": "image",
     "task": "task",
     "pool": "pool",
+    "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
     "help": "help",
@@ -65,6 +66,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "replica": "list",
     "node": "capacity",
     "cluster": "status",
 }

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import time
 from collections.abc import Mapping
 from typing import Any
 
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.client import client_for
 from novacron.cli.node import items_of
+from novacron.cli.progress import seconds
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
+from novacron.errors import NovaCronError
 
 
 def register(subparsers: Subparsers) -> None:
@@ -63,7 +67,16 @@ def recover(args: argparse.Namespace) -> int:
 
 
 def status(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("cluster")
+    client = client_for(args)
+    answer = client.get("cluster")
+    # The state is shown all the same to whoever may not read machines, or where that fails.
+    with contextlib.suppress(NovaCronError):
+        listed = client.get("cluster/vms")
+        answer["vms"] = [
+            {name: vm.get(name) for name in ("name", "node", "on_node_loss", "exposed", "replica")}
+            for vm in (*listed["vms"], *listed["elsewhere"])
+            if vm.get("replica") or vm.get("on_node_loss") == "restart"
+        ]
     print(as_json(answer) if args.json else _shown(answer))
     return 0
 
@@ -91,4 +104,23 @@ def _shown(answer: Mapping[str, Any]) -> str:
     if others:
         lines += ["", "Nodes that cannot vote:"]
         lines += [f"  {cell(row.get('name'))}: {cell(row['cannot_vote'])}" for row in others]
+    if answer.get("vms"):
+        lines += ["", *_survivors(answer["vms"])]
     return "\n".join(lines)
+
+
+def _survivors(vms: list[Mapping[str, Any]]) -> list[str]:
+    """What the loss of its node would mean to each of the machines that are to outlive it."""
+    rows, notes = [], []
+    for vm in sorted(vms, key=lambda vm: vm["name"].lower()):
+        replica, loss = vm["replica"] or {}, "none"
+        if replica:
+            at = replica["copied_at"]
+            loss = f"the last {seconds(max(0.0, time.time() - at))}" if at else "all"
+        fate = "restarts" if vm["on_node_loss"] == "restart" and not vm["exposed"] else "waits"
+        rows.append([vm["name"], vm["node"], fate, replica.get("node"), loss])
+        if vm["exposed"]:
+            notes.append(f"{cell(vm['name'])} would wait for its node: {cell(vm['exposed'])}")
+        if replica.get("why"):
+            notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(replica['why'])}")
+    return [table(("vm", "node", "without it", "replica", "possible loss"), rows), *notes]

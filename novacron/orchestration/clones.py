@@ -59,7 +59,7 @@ class Clones:
         self._inventory.check_name(wanted.name)
         if wanted.snapshot is not None:
             original = as_it_was(original, self._snapshots.find(original, wanted.snapshot))
-        clone = _copy_of(original, wanted.name)
+        clone = copy_of(original, wanted.name)
         self._admission.check_size(clone)
         if wanted.start:
             self._admission.check_room(clone, self._power.running())
@@ -123,7 +123,7 @@ class Clones:
         await volumes.copy(self._pools, pool, file, pool, disk.file, image, tell)
 
 
-def _copy_of(machine: Machine, name: str) -> Machine:
+def copy_of(machine: Machine, name: str) -> Machine:
     """The description of a new machine like *machine*."""
     id = new_id()
     disks = []

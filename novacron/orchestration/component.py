@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.parts import Parts
     from novacron.orchestration.placing.placing import Placing
     from novacron.orchestration.placing.rebalancing import Rebalancing
+    from novacron.orchestration.replication.replicas import Replicas
     from novacron.orchestration.tasks import Tasks
 
 log = logging.getLogger("novacron.orchestration")
@@ -74,6 +75,7 @@ class Orchestration(Announcer, ObservableComponent):
     placing: Placing
     rebalancing: Rebalancing
     drains: Drains
+    replicas: Replicas
     failover: FailoverService
 
     def __init__(
@@ -167,6 +169,7 @@ class Orchestration(Announcer, ObservableComponent):
         )
         self.host, self.neighbours = swarm.host, swarm.neighbours
         self.forwarder, self.placing = swarm.forwarder, swarm.placing
+        self.replicas = swarm.replicas
         self.rebalancing, self.drains = swarm.rebalancing, swarm.drains
         self.failover = swarm.failover
         return parts
@@ -239,6 +242,7 @@ class Orchestration(Announcer, ObservableComponent):
             **states,
             "accelerator": accelerator.name if accelerator else None,
             "accelerator_why": accelerator.why if accelerator else "no machine was started yet",
+            **self.failover.limits(),
         }
 
     async def pools(self) -> JsonObject:

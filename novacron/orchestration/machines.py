@@ -3,6 +3,7 @@ what takes time, or has effects on disk, becomes a task."""
 
 from __future__ import annotations
 
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -138,6 +139,7 @@ class Machines:
         machine = self._inventory.machine(reference)
         guest = self._power.guests.get(machine.id)
         used = await trio.to_thread.run_sync(self._used, machine)
+        copied_at = (self.replica(machine) or {}).get("copied_at")
         return {
             **summary(
                 machine,
@@ -147,6 +149,7 @@ class Machines:
             ),
             **details(machine, guest, used, str(self._hypervisor.directory(machine.id))),
             **self._in_cluster(machine),
+            "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
 
     def _in_cluster(self, machine: Machine) -> JsonObject:

@@ -228,6 +228,14 @@ class CloneVm(OfVm):
     start: bool = Field(False, description="Whether the clone is started.")
 
 
+class OfReplica(Request):
+    replica: Reference = Field(description="Name or id of the machine that it is a replica of.")
+
+
+class CloneReplica(OfReplica):
+    name: Name = Field(description="The new machine's name.")
+
+
 class AddDisk(OfVm):
     name: Name = Field(description="The disk's name, which the guest sees as its serial number.")
     size_bytes: Bytes = Field(description="Its size, in bytes.")

@@ -18,6 +18,7 @@ from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.placing.placing import Placing
 from novacron.orchestration.placing.rebalancing import Rebalancing
+from novacron.orchestration.replication.replicas import Replicas
 from novacron.orchestration.replication.service import Replication
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ class Swarm:
         self.replication = Replication(
             parts, self.host, self.neighbours, peers, self.placing.fetching
         )
+        self.replicas = Replicas(parts, self.replication.holding)
         self.failover = FailoverService(
             parts, self.host, self.neighbours, self.replication, settings, state, company
         )

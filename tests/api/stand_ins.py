@@ -314,6 +314,17 @@ class DrainsStandIn:
         return SimpleNamespace(id=TASK_ID)
 
 
+class ReplicasStandIn:
+    async def list(self) -> dict[str, Any]:
+        return {"replicas": []}
+
+    async def clone(self, wanted: Any, caller: str) -> Any:
+        return SimpleNamespace(id=TASK_ID)
+
+    async def delete(self, reference: str) -> dict[str, Any]:
+        return {"deleted": reference}
+
+
 class ImagesStandIn:
     def __init__(self, told: list[tuple[Any, ...]]) -> None:
         self._told = told
@@ -364,6 +375,7 @@ class OrchestrationStandIn(InCluster):
         self.machines = MachinesStandIn(self.told)
         self.leaving = LeavingStandIn(self.told)
         self.drains = DrainsStandIn(self.told)
+        self.replicas = ReplicasStandIn()
         self.images = ImagesStandIn(self.told)
         self.tasks = TasksStandIn()
         self.events = Events()

@@ -19,6 +19,7 @@ from tests.api.routes import OPERATIONS, described
 
 NAMES = {
     "vm": "web",
+    "replica": "db",
     "image": "debian-12",
     "task": "c0ffee",
     "wait": 0,

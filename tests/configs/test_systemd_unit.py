@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 from pathlib import Path
 
 import pytest
 
 UNIT = Path(__file__).parents[2] / "configs" / "systemd" / "novacron.service"
+DRAIN = UNIT.with_name("novacron-drain.service")
 LAUNCHER = UNIT.with_name("novacron-launcher.service")
 
 
@@ -117,3 +119,22 @@ def test_the_node_asks_the_launcher_where_it_listens_and_is_heard() -> None:
     # The files of machines are both users' by the group.
     assert settings(LAUNCHER)["Group"] == settings()["Group"]
     assert settings()["StateDirectoryMode"] == ["0710"]
+
+
+def test_the_drain_ends_before_the_node_and_is_not_restarted_with_it() -> None:
+    result = analyze("verify", "--man=no", str(DRAIN))
+    assert (result.returncode, result.stderr) == (0, "")
+    found = settings(DRAIN)
+    assert {UNIT.name, LAUNCHER.name} <= set(found["After"][0].split())
+    assert not found.keys() & {"PartOf", "Requires", "BindsTo"}
+    assert DRAIN.name in settings()["Wants"][0].split()
+
+
+@pytest.mark.parametrize("system", ["running", "degraded", "stopping"])
+def test_only_a_host_that_shuts_down_is_drained(tmp_path: Path, system: str) -> None:
+    for name, text in (("systemctl", f"echo {system}"), ("setpriv", 'echo "$@"')):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    command = shlex.split(settings(DRAIN)["ExecStop"][0].replace("$$", "$"))
+    said = subprocess.check_output(command, env={"PATH": str(tmp_path)}, text=True)
+    assert ("novacron node drain --for-shutdown" in said) == (system == "stopping")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -88,6 +89,13 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     two.run("vm", "export", "idle@node-a", str(archive))
     assert archive.stat().st_size
     assert "there is no virtual machine nosuch" in two.run("vm", "start", "nosuch", fails=1)
+
+    # From here on it has a replica, on whichever node it is not.
+    one.run("vm", "edit", "web", "--replicate", "5m", "--on-host-shutdown", "migrate")
+    wait_until(lambda: one.ask("vms/web")["replica"]["node"], every=0.2)
+    assert re.search(r"web +node-a +waits +node-b +the last ", two.run("cluster", "status"))
+    assert "possible_loss" in two.run("vm", "show", "web")
+    assert "node-a" in one.run("replica", "list", "--node", "node-b")
 
     plan = one.run("vm", "migrate", "web", "--to", "node-b", "--dry-run")
     assert plan.startswith("web can go to node-b while it runs, in about ")

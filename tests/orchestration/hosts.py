@@ -56,6 +56,7 @@ class Host:
             opened.set()
             nursery.start_soon(parts.swarm.failover.run)
             await parts.agent.run(nursery)
+            nursery.start_soon(parts.drains.after_start)
             try:
                 yield parts
             finally:

@@ -3,6 +3,7 @@ waiting."""
 
 from __future__ import annotations
 
+import json
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,9 +16,11 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
-from novacron.orchestration.requests import EditVm
+from novacron.orchestration.failover.engine import DESCRIPTION
+from novacron.orchestration.requests import DeleteVm, EditVm
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.hosts import Host, create, state, until
+from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.twins import Switchboard
 
 pytestmark = pytest.mark.timeout(120)
@@ -104,20 +107,48 @@ async def sharing(new_data_directory, tmp_path, etcd):
                 await member.aclose()
 
 
+async def until_shared(node, machine, holder):
+    """Wait until the others can read that *machine* runs, and where its replica is."""
+    store = (await node.host.state.service()).store
+    while True:
+        if entry := await store.get(DESCRIPTION + machine.id):
+            told = json.loads(entry.value)
+            if (told["holder"], told["machine"]["wanted"]) == (holder, "running"):
+                return
+        await trio.sleep(0.1)
+
+
 async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
     new_data_directory, tmp_path, etcd
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as (nodes, nursery):
         lost, *others = nodes
+        # A second machine has its disk on that node alone, and a replica.
+        wanted = {"on_node_loss": "restart", "replicate_seconds": 3600}
+        db = await create(lost.parts, "db", **wanted)
+        await write(lost.parts, "write -P 1 0 64k")
+        replica = await next_round(lost.parts)
+        [holder] = [node for node in others if node.name == replica["node"]]
+        await until_shared(lost, db, holder=holder.name)
+        await write(lost.parts, "write -P 2 0 64k")
         lost.lose()
         await until(lambda: any(node.runs() for node in others), "a start on another node")
         [second] = [node for node in others if node.runs()]
         assert state(second.parts, "web")["taken_from"] == "a"
+        await until(lambda: holder.process("db"), "a start from the replica")
+        assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
+        assert content(holder.parts.hypervisor.path(db.disks[0]))[0] == 1
+        assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
 
         # The first node, back with what it had on record, leaves it there.
         await nursery.start(lost.run)
         await until(lambda: not lost.parts.inventory.machines, "the end of the old record")
         assert second.runs()
+        assert not lost.parts.hypervisor.directory(db.id).exists()
+        [stale] = lost.host.root.glob("vm/pool/**/root.qcow2")
+        assert ("superseded" in stale.parts, content(stale)[0]) == (True, 2)
+        await holder.parts.machines.delete(DeleteVm(vm="db", force=True), "test")
+        await until(lambda: not holder.parts.machines.has("db"), "its deletion")
 
         # A node that is cut off lives on: its machine must not.
         second.cut = True

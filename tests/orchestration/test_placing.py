@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -204,6 +205,16 @@ def test_numpy_is_imported_when_something_is_placed():
     modules = "novacron.orchestration.component, novacron.orchestration.swarm"
     looked = f"import sys, {modules}; sys.exit('numpy' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", looked]).returncode == 0
+
+
+async def test_a_machine_for_a_named_node_sees_the_common_processor_too(pair, monkeypatch):
+    a, _ = pair
+    for parts, level in zip(pair, LEVELS, strict=True):
+        status = (await parts.swarm.host.status())._replace(accelerator="kvm", cpu_features=level)
+        monkeypatch.setattr(parts.swarm.host, "status", AsyncMock(return_value=status))
+    wanted = CreateVm(name="db", disk_bytes=MIB, start=False)
+    await a.tasks.ended((await a.swarm.placing.create(wanted, "ann", ANN, here=True))["task"]["id"])
+    assert a.inventory.machine("db").cpu_model == highest_model([set(LEVELS[1])])
 
 
 def test_new_machines_see_a_processor_that_all_hosts_have():

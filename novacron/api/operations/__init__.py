@@ -12,6 +12,7 @@ from novacron.api.operations.images import Images
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation
 from novacron.api.operations.placement import Placement
+from novacron.api.operations.replicas import Replicas
 from novacron.api.operations.shared_state import SharedState
 from novacron.api.operations.status import Status
 from novacron.api.operations.tasks import Tasks
@@ -32,6 +33,7 @@ _GROUPS = (
     Trust,
     Vms,
     Images,
+    Replicas,
     Tasks,
     Node,
     Cluster,

@@ -28,6 +28,21 @@ def obstacle(machine: Machine, images: Mapping[str, Image], pools: Iterable[Pool
     return ""
 
 
+def unfenced(hypervisor: str) -> list[str]:
+    """When a machine that another node has taken may still run or write here, whatever the launcher does.
+
+    Args:
+      hypervisor: What this host itself runs on; ``none``: bare metal.
+    """
+    found = [
+        "node and launcher that are both frozen while the machine is not",
+        "writes that take more than 3 s to reach a shared pool",
+    ]
+    if hypervisor != "none":
+        found.append(f"a pause of this host, which is a virtual machine itself ({hypervisor})")
+    return found
+
+
 def check_replicable(machine: Machine, pools: Iterable[Pool]) -> None:
     """Raises VmConflictError: it is to have a replica, and has files in a shared pool."""
     used = {machine.pool} | {layer.pool for layer in needed(machine)}

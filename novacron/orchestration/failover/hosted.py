@@ -164,8 +164,8 @@ class HostedMachines:
             return
         self._promoting.add(id)
         try:
-            async with self._replication.holding.promoted(described.machine) as (machine, at):
-                await self._record(_Description(machine=machine), lost, at)
+            async with self._replication.holding.promoted(described.machine) as (machine, last):
+                await self._record(_Description(machine=machine), lost, last.at)
         finally:
             self._promoting.discard(id)
 
@@ -298,8 +298,8 @@ class HostedMachines:
         if described.holder != self._neighbours.own.id:
             return "its replica is on another node" if described.holder else "it has no replica"
         try:
-            machine = await self._replication.holding.fitted(described.machine)
-            await self._check(machine, runs=machine.wanted == "running")
+            async with self._replication.holding.held(described.machine) as (machine, _):
+                await self._check(machine, runs=machine.wanted == "running")
         except NovaCronError as exc:
             return str(exc)
         return 0

@@ -7,8 +7,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
+from novacron.environment.machine import Machine as Host
+from novacron.environment.probes import virtualisation
 from novacron.orchestration.failover.engine import Failover
+from novacron.orchestration.failover.fitness import unfenced
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
@@ -51,12 +55,14 @@ class FailoverService:
         self._hosted = HostedMachines(parts, own, neighbours, replication, settings)
         self._replication = replication
         self._engine: Failover | None = None
+        self._hypervisor = "none"
         self._begun = trio.Event()
 
     async def open(self) -> None:
         """From here on no machine starts here that another node may have. Raises DatabaseError."""
         await self._hosted.open()
         await self._replication.open()
+        self._hypervisor = (await trio.to_thread.run_sync(virtualisation.ask, Host()))["kind"]
         self._parts.power.deadline = self._deadline
         self._parts.tasks.before = self._before
         self._parts.agent.settled = self._settled
@@ -132,6 +138,12 @@ class FailoverService:
         if self._engine is None:
             return "this node knows no other"
         return self._engine.why_not() or self._engine.exposed(machine.id)
+
+    def limits(self) -> JsonObject:
+        """What this host's fence cannot do, if any machine here depends on it."""
+        if all(one.on_node_loss == "wait" for one in self._parts.inventory.machines.values()):
+            return {}
+        return {"not_fenced_against": unfenced(self._hypervisor)}
 
     def doubtful(self) -> Collection[str]:
         """Ids of nodes that have fallen silent with too many others: a person has to say whether they are off."""

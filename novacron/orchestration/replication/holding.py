@@ -19,6 +19,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import Put, Remove
 from novacron.durable import write_durably
+from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.status import HeldImage
 from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.parts import Parts
@@ -254,49 +255,53 @@ class Holding:
 
     # --- Going on from one -------------------------------------------------------------------------
 
-    async def fitted(self, machine: Machine) -> Machine:
-        """*machine* as it would be here, with the disks of its replica. Raises VmError: there is none."""
+    @contextlib.asynccontextmanager
+    async def held(self, machine: Machine) -> AsyncIterator[tuple[Machine, Round]]:
+        """*machine* as it would be here with the disks of its replica, which no round changes meanwhile.
+
+        Raises VmError: there is none.
+        """
         async with self._turn(machine.id):
-            round = await self._last(machine)
-            for disk in written(round.machine):
-                file = files.whole_file(machine.id, disk)
+            round = await self._folded(machine.id)
+            if round is None:
+                raise VmUnavailableError(
+                    f"{machine.name} cannot run here",
+                    why="this node has no replica of it",
+                    remedy="have its own node back",
+                )
+            machine = self._fitted(machine, round)
+            for disk in written(machine):
+                # A promotion that was cut off has moved some.
+                moved = not await self._has(round, disk)
+                file = disk.file if moved else files.whole_file(machine.id, disk)
                 await volumes.chain(self._pools.get(disk.pool), file, "read a replica")
-            return self._fitted(machine, round)
+            yield machine, round
 
     @contextlib.asynccontextmanager
-    async def promoted(self, machine: Machine) -> AsyncIterator[tuple[Machine, float]]:
-        """Make the replica's files those of :meth:`fitted`, which the block puts on record; with it comes the
-        time of the last round. Cut off, the same call goes on."""
-        async with self._turn(machine.id):
-            round = await self._last(machine)
-            machine = self._fitted(machine, round)
-            await self._make_small_files(machine, round)
+    async def promoted(self, machine: Machine) -> AsyncIterator[tuple[Machine, Round]]:
+        """The same with the replica's files as its own, for the block to put it on record."""
+        async with self.held(machine) as (machine, round):
+            await self.make_small_files(machine, round)
             for disk in written(machine):
                 pool = self._pools.get(disk.pool)
                 path = pool.place(files.whole_file(machine.id, disk))
-                if await trio.Path(path).exists():
+                if await self._has(round, disk):
                     await trio.to_thread.run_sync(
                         partial(publish, pool, path, disk.file, written=True, replace=True)
                     )
-            yield machine, round.at
+            yield machine, round
+        # What is left is removed once the machine has its next replica.
+        with contextlib.suppress(NovaCronError):
+            await self.remove(machine.id)
 
-    async def _make_small_files(self, machine: Machine, round: Round) -> None:
+    async def make_small_files(self, machine: Machine, round: Round) -> None:
+        """Its directory, its seed, and the variables of its firmware."""
         seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
         await self._parts.building.make_files(machine.model_copy(update={"disks": seeds}))
         if round.variables:
             path = self._pools.get(machine.pool).place(volumes.variables_file(machine.id))
             content = zlib.decompress(b64decode(round.variables))
             await trio.to_thread.run_sync(partial(write_durably, path, content, mode=0o660))
-
-    async def _last(self, machine: Machine) -> Round:
-        round = await self._folded(machine.id)
-        if round is None:
-            raise VmUnavailableError(
-                f"{machine.name} cannot run here",
-                why="this node has no replica of it",
-                remedy="have its own node back",
-            )
-        return round
 
     def _fitted(self, machine: Machine, round: Round) -> Machine:
         then = round.machine

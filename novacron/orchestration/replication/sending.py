@@ -35,6 +35,8 @@ async def send_round(
     Raises one of :data:`novacron.orchestration.replication.blocks.FAILURES`.
     """
     pools, guest = parts.pools, parts.power.guests.get(machine.id)
+    if guest is not None:
+        await guest.reached(SOON)
     moment = secrets.token_hex(16) if guest else await fingerprint(pools, machine)
     round = await _describe(parts, own, machine, moment)
     said = await peers.ask(holder, BEGIN, round.model_dump(mode="json"))

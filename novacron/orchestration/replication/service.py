@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections import Counter
 from math import inf
 from typing import Final
@@ -41,7 +40,7 @@ LONGEST_AGAIN: Final = 60.0
 PATIENCE: Final = 300.0
 """Seconds of failing rounds after which another node gets the replica: a reboot is not to cost a whole copy."""
 PARALLEL: Final = 4
-"""Rounds at once."""
+"""Rounds at once, and as many first copies besides: these may take hours."""
 SWEEP: Final = 3600.0
 
 
@@ -88,6 +87,7 @@ class Replication:
         self._records: dict[str, _Replicated] = {}
         self._rounds: dict[str, _Rounds] = {}
         self._slots = trio.CapacityLimiter(PARALLEL)
+        self._first_slots = trio.CapacityLimiter(PARALLEL)
 
     async def open(self) -> None:
         """Raises DatabaseError."""
@@ -132,7 +132,6 @@ class Replication:
         return {
             "node": record.holder_name or None,
             "copied_at": record.at,
-            "possible_loss_seconds": record.at and max(0.0, time.time() - record.at),
             "sent_bytes": record.sent_bytes,
             "why": (rounds.why if rounds else "") or first,
         }
@@ -145,7 +144,7 @@ class Replication:
             async with rounds.turn:
                 rounds.began = -inf
                 # A QEMU that hangs must still be possible to stop.
-                with contextlib.suppress(*FAILURES):
+                with trio.move_on_after(START_DEADLINE), contextlib.suppress(*FAILURES):
                     await self._release(id, rounds)
 
     async def superseded(self, machine: Machine) -> None:
@@ -187,7 +186,7 @@ class Replication:
                     await self._retire(id)
                 await trio.sleep(AGAIN if id in self._records else 0)
             elif trio.current_time() >= rounds.not_before and self._due(id, rounds):
-                async with self._slots, rounds.turn:
+                async with self._slots if self.holder(id) else self._first_slots, rounds.turn:
                     await self._try(id, rounds)
                 if not rounds.why:
                     with contextlib.suppress(*FAILURES):
@@ -204,8 +203,6 @@ class Replication:
             with trio.CancelScope() as rounds.scope:
                 self._parts.power.deadline(id, machine.name)
                 check_replicable(machine, self._parts.pools.all())
-                if guest := self._parts.power.guests.get(id):
-                    await guest.reached(START_DEADLINE)
                 await self._release(id, rounds)
                 node = await self._choose(machine, rounds)
                 rounds.released = False
@@ -241,7 +238,8 @@ class Replication:
 
     async def _release(self, id: str, rounds: _Rounds) -> None:
         if not rounds.released and (machine := self._machines.get(id)):
-            guest = self._parts.power.guests.get(id)
+            if guest := self._parts.power.guests.get(id):
+                await guest.reached(SOON)
             await point_in_time.release(self._parts.pools, machine, guest)
             rounds.released = True
 

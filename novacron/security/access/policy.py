@@ -87,6 +87,8 @@ RULES: dict[str, Rule] = {
             "export",
         )
     },
+    "replica.clone": Rule(Role.OPERATOR, changes=True),
+    "replica.delete": Rule(Role.OPERATOR, changes=True),
     "image.read": Rule(Role.VIEWER),
     "image.import": Rule(Role.OPERATOR, changes=True),
     "image.delete": Rule(Role.OPERATOR, changes=True),

@@ -8,7 +8,15 @@ from pathlib import Path
 import pytest
 
 from novacron.cli.stored import ArgumentError
-from novacron.cli.vm.arguments import image_name, name, publish, read_keys, read_user_data, ready
+from novacron.cli.vm.arguments import (
+    image_name,
+    interval,
+    name,
+    publish,
+    read_keys,
+    read_user_data,
+    ready,
+)
 from tests.cli.vm.stand_in import port
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGtra2tra2tra2tra2tra2tra2tra2tra2tra2tra2tr ann@desk"
@@ -111,3 +119,11 @@ def test_user_data_are_read_however_they_were_saved(tmp_path: Path) -> None:
     file = tmp_path / "user-data"
     file.write_bytes("#cloud-config\r\nhostname: bücher\r\n".encode("utf-16"))
     assert read_user_data(str(file)) == "#cloud-config\nhostname: bücher\n"
+
+
+def test_an_interval_has_a_unit_and_limits() -> None:
+    typed = ("5m", " 5 Min ", "1h30m", "1s", "7d", "OFF", "0")
+    assert [interval(text) for text in typed] == [300, 300, 5400, 1, 604800, 0, 0]
+    for text in ("5", "", "400ms", "8d", "-5m", "often"):
+        with pytest.raises(argparse.ArgumentTypeError, match="from 1s to 7d with its unit"):
+            interval(text)

@@ -21,11 +21,24 @@ class ReplicaView(Answer):
 
     node: str | None = Field(description="Name of that node; null: no copy is whole yet.")
     copied_at: float | None = Field(description="As of when it is; seconds since the epoch.")
-    possible_loss_seconds: float | None = Field(
-        description="Its age: what the machine wrote in that time would be lost with its node."
-    )
     sent_bytes: int = Field(description="What the last round took.")
     why: str = Field(description="Why it falls behind; else empty.")
+
+
+class HeldReplica(Answer):
+    """A replica, as the node that holds it has it."""
+
+    id: str = Field(description="Of its machine.")
+    name: str = Field(description="Of its machine.")
+    source: str = Field(description="Name of the node that sent it.")
+    copied_at: float = Field(description="As of when it is; seconds since the epoch.")
+    used_bytes: int = Field(description="What it takes of the pools.")
+
+
+class ReplicaList(Answer):
+    """The replicas that a node holds."""
+
+    replicas: list[HeldReplica]
 
 
 class VmSummary(Answer):
@@ -152,6 +165,10 @@ class Vm(VmSummary):
     initrd: str | None = Field(description="Id of the image with its initial file system.")
     append: str = Field(description="The kernel's command line.")
     display: Literal["none", "vnc"]
+    possible_loss_seconds: float | None = Field(
+        None,
+        description="The age of its replica: what it wrote in that time would be lost with its node.",
+    )
     console_log: str = Field(description="File on this host with what the serial console showed.")
     sockets: Sockets
 

@@ -1,0 +1,47 @@
+"""Operations on the replicas that a node holds of other nodes' machines."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from novacron.api.operations.operation import Group, Operation
+from novacron.component import JsonObject
+
+if TYPE_CHECKING:
+    from novacron.api.operations.caller import Caller
+    from novacron.api.operations.requests import Nothing
+    from novacron.orchestration import requests
+
+
+class Replicas(Group):
+    async def all(self, caller: Caller, request: Nothing) -> JsonObject:
+        """The replicas that this node holds of other nodes' machines."""
+        return await self._orchestration.replicas.list()
+
+    async def clone(self, caller: Caller, request: requests.CloneReplica) -> JsonObject:
+        """Make a new, stopped machine from a replica, which stays as it is."""
+        return self._started(await self._orchestration.replicas.clone(request, str(caller)))
+
+    async def delete(self, caller: Caller, request: requests.OfReplica) -> JsonObject:
+        """Delete a replica. If its machine still wants one, the next round makes it anew."""
+        return await self._orchestration.replicas.delete(request.replica)
+
+    def table(self) -> tuple[Operation, ...]:
+        row = partial(Operation, orchestrated=True)
+        one = "/replicas/{replica}"
+        return (
+            row("replica.list", "vm.read", "GET", "/replicas", self.all, answer="ReplicaList"),
+            row(
+                "replica.clone", "replica.clone", "POST", f"{one}/clone", self.clone, "CloneReplica"
+            ),
+            row(
+                "replica.delete",
+                "replica.delete",
+                "DELETE",
+                one,
+                self.delete,
+                "OfReplica",
+                "Deleted",
+            ),
+        )

@@ -1,0 +1,79 @@
+"""What operators do with the replicas that this node holds."""
+
+from __future__ import annotations
+
+from novacron.component import JsonObject
+from novacron.orchestration.clones import copy_of
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.references import find
+from novacron.orchestration.replication import files
+from novacron.orchestration.replication.holding import Holding, Round
+from novacron.orchestration.requests import CloneReplica
+from novacron.orchestration.tasks import Running, Task
+from novacron.vm import volumes
+from novacron.vm.description import Machine
+from novacron.vm.point_in_time import written
+
+
+class Replicas:
+    def __init__(self, parts: Parts, holding: Holding) -> None:
+        self._parts = parts
+        self._holding = holding
+        parts.tasks.handle("replica.clone", self._clone)
+        parts.tasks.undo(
+            "remove_files",
+            lambda machine: parts.building.remove_files(Machine.model_validate(machine)),
+        )
+
+    async def list(self) -> JsonObject:
+        found = []
+        for round in sorted(self._holding.rounds(), key=lambda one: one.machine.name.lower()):
+            machine, used = round.machine, 0
+            for disk in written(machine):
+                pool = self._parts.pools.get(disk.pool)
+                used += await volumes.used_bytes(pool, [files.whole_file(machine.id, disk)])
+            found.append(
+                {
+                    "id": machine.id,
+                    "name": machine.name,
+                    "source": round.node_name,
+                    "copied_at": round.at,
+                    "used_bytes": used,
+                }
+            )
+        return {"replicas": found}
+
+    async def delete(self, reference: str) -> JsonObject:
+        id = self._find(reference).machine.id
+        await self._holding.remove(id)
+        return {"deleted": id}
+
+    async def clone(self, wanted: CloneReplica, caller: str) -> Task:
+        """Make a new machine from a replica. No fence is needed: it shares nothing with the old one."""
+        arguments = {"id": self._find(wanted.replica).machine.id}
+        self._parts.machines.check_new(wanted.name)
+        return await self._parts.tasks.submit(
+            "replica.clone", wanted.name, arguments, caller=caller
+        )
+
+    async def _clone(self, running: Running) -> None:
+        inventory, pools = self._parts.inventory, self._parts.pools
+        original = self._find(running.task.arguments["id"]).machine
+        async with self._holding.held(original) as (original, round):
+            alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
+            clone = copy_of(original, running.task.subject).model_copy(update=alone)
+            await running.undo_with("remove_files", machine=clone.model_dump(mode="json"))
+            await self._holding.make_small_files(clone, round)
+            for disk, copy in zip(written(original), written(clone), strict=True):
+                running.progress(f"copying {disk.name}")
+                pool, file = pools.get(disk.pool), files.whole_file(original.id, disk)
+                await volumes.flatten(pools, pool, file, pool, copy.file)
+        inventory.check_name(clone.name)
+        result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
+        await running.commit(inventory.putting(clone), result=result)
+        inventory.kept(clone)
+
+    def _find(self, reference: str) -> Round:
+        known = {one.machine.id: one for one in self._holding.rounds()}
+        listing = "novacron replica list --node NODE"
+        return find(reference, known, lambda one: one.machine.name, "replica here of", listing)

@@ -1,0 +1,280 @@
+"""Replicas, with real QEMUs. ``test_failover.py`` has a machine go on from one."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+from novacron.orchestration.replication import blocks, files, service
+from novacron.orchestration.requests import (
+    AddDisk,
+    CloneReplica,
+    DeleteSnapshot,
+    DeleteVm,
+    EditVm,
+    MigrateVm,
+    RemoveDisk,
+    ResizeDisk,
+    RestoreSnapshot,
+    StopVm,
+    TakeSnapshot,
+)
+from novacron.vm import volumes
+from novacron.vm.errors import VmConflictError
+from novacron.vm.point_in_time import written
+from tests.orchestration.hosts import MIB, Host, bring, create, ended, state, until
+from tests.orchestration.replicas import content, hurry, next_round, write
+
+pytestmark = pytest.mark.timeout(180)
+
+BLOCK = blocks.BLOCK
+HOURLY = {"replicate_seconds": 3600, "disk_bytes": 4 * MIB}
+
+
+@pytest.fixture(autouse=True)
+def without_pauses(monkeypatch):
+    monkeypatch.setattr(service, "LOOK", 0.02)
+    monkeypatch.setattr(service, "AGAIN", 0.05)
+    monkeypatch.setattr(service, "LONGEST_AGAIN", 0.2)
+
+
+def disks(parts, name="db"):
+    machine = parts.inventory.machine(name)
+    return {disk.name: content(parts.hypervisor.path(disk)) for disk in written(machine)}
+
+
+async def replica(parts):
+    """The disks that the machine would go on from."""
+    holding = parts.swarm.replication.holding
+    [last] = holding.rounds()
+    async with holding.held(last.machine) as (machine, _):
+        pool = parts.pools.get("local")
+        return {
+            disk.name: content(pool.place(files.whole_file(machine.id, disk)))
+            for disk in written(machine)
+        }
+
+
+def held_files(parts):
+    return list(parts.pools.get("local").path.glob("replicas/*/*"))
+
+
+async def do(parts, action, request):
+    return await ended(parts, await action(request, "test"))
+
+
+async def test_a_replica_follows_its_disks_and_only_changes_are_sent(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+
+        async def sent():
+            found = (await next_round(a))["sent_bytes"]
+            assert await replica(b) == disks(a)
+            return found
+
+        await create(a, "db", **HOURLY)
+        assert await sent() == 0
+        await write(a, "write -P 1 0 2M")
+        assert await sent() == 2 * MIB
+        # The same bytes again: only QEMU's bitmap knows of them, a comparison would send nothing.
+        await write(a, "write -P 1 512 512")
+        await write(a, "discard 1M 128k")
+        assert await sent() == BLOCK
+
+        await do(a, a.machines.snapshot, TakeSnapshot(vm="db", name="one", memory=False))
+        assert await sent() == 0
+        await do(a, a.machines.snapshot, TakeSnapshot(vm="db", name="two", memory=False))
+        await write(a, "write -P 2 3M 4k")
+        await do(a, a.machines.delete_snapshot, DeleteSnapshot(vm="db", snapshot="two"))
+        await do(a, a.machines.resize_disk, ResizeDisk(vm="db", disk="root", size_bytes=20 * MIB))
+        await do(a, a.machines.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await write(a, "write -P 3 9M 10M")
+        await write(a, "write -P 4 0 4k", "data")
+        await sent()
+
+        await write(a, "write -z 9M 1M")
+        await do(a, a.machines.stop, StopVm(vm="db", force=True))
+        assert await sent() == 0
+        await do(a, a.machines.remove_disk, RemoveDisk(vm="db", disk="data"))
+        await do(a, a.machines.restore, RestoreSnapshot(vm="db", snapshot="one"))
+        await sent()
+        assert len(held_files(b)) == 1
+
+        await a.machines.edit(EditVm(vm="db", replicate_seconds=0))
+        await until(lambda: not held_files(b), "its removal")
+
+
+class Gate:
+    """Holds rounds up between their first and their second disk."""
+
+    def __init__(self, monkeypatch):
+        self.reached, self.opened = trio.Event(), trio.Event()
+        self.breaks = False
+        send = blocks.Sender.send
+
+        async def held(sender, number, view):
+            if number:
+                self.reached.set()
+                await self.opened.wait()
+                if self.breaks:
+                    raise trio.BrokenResourceError("the line is cut")
+            await send(sender, number, view)
+
+        monkeypatch.setattr(blocks.Sender, "send", held)
+
+    async def catch(self, parts):
+        self.reached, self.opened = trio.Event(), trio.Event()
+        await hurry(parts)
+        await self.reached.wait()
+
+
+async def two_disks(parts):
+    await create(parts, "db", **HOURLY)
+    await do(parts, parts.machines.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await next_round(parts)
+
+
+async def write_both(parts, byte):
+    for disk in ("root", "data"):
+        await write(parts, f"write -P {byte} 0 4k", disk)
+        await write(parts, f"write -P {byte} {byte * BLOCK} 4k", disk)
+    return disks(parts)
+
+
+async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatch):
+    async with hosts[1].running() as b:
+        async with hosts[0].running() as a:
+            await two_disks(a)
+            gate = Gate(monkeypatch)
+
+            # The guest writes on while a round hangs, and nothing of that is in it.
+            first, before = await write_both(a, 1), state(a, "db")["replica"]
+            await gate.catch(a)
+            await write_both(a, 2)
+            gate.opened.set()
+            await until(lambda: state(a, "db")["replica"] != before, "the round's end")
+            assert await replica(b) == first
+
+            gate.breaks = True
+            await hurry(a)
+            await until(lambda: "the line is cut" in state(a, "db")["replica"]["why"], "the cut")
+            assert await replica(b) == first
+            gate.breaks = False
+
+            # A task does not wait for a round; then the node dies in one, without tidying up.
+            await gate.catch(a)
+            await do(
+                a, a.machines.resize_disk, ResizeDisk(vm="db", disk="data", size_bytes=2 * MIB)
+            )
+            await gate.catch(a)
+            last = await write_both(a, 3)
+            a.swarm.replication._release = AsyncMock()
+        assert await replica(b) == first
+        gate.opened.set()
+        async with hosts[0].running() as a:
+            assert (await next_round(a))["why"] == ""
+            assert await replica(b) == last
+            await until(lambda: not list(hosts[0].root.rglob("*.scratch")), "tidying up")
+
+
+async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, monkeypatch):
+    async with hosts[0].running() as a:
+        with monkeypatch.context() as patch:
+            async with hosts[1].running() as b:
+                await two_disks(a)
+                await replica(b)
+                fold, died = volumes.fold, trio.Event()
+
+                async def fold_one(pool, file):
+                    if "data." in file:
+                        died.set()
+                        raise OSError("the power is gone")
+                    await fold(pool, file)
+
+                patch.setattr(volumes, "fold", fold_one)
+                wanted = await write_both(a, 1)
+                await next_round(a)
+                await died.wait()
+        async with hosts[1].running() as b:
+            assert await replica(b) == wanted
+
+
+async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
+    hosts, new_data_directory, monkeypatch
+):
+    hosts.append(Host(new_data_directory().root))
+    hosts[2].peers = hosts[0].peers.board.node("c")
+    async with AsyncExitStack() as stack:
+        a, b, c = [await stack.enter_async_context(host.running()) for host in hosts]
+        await create(a, "db", **HOURLY)
+        await write(a, "write -P 1 0 1M")
+        assert (await next_round(a))["node"] == "b"
+
+        await do(a, a.leaving.migrate, MigrateVm(vm="db", to="c"))
+        await until(lambda: state(c, "db")["replica"]["node"], "a round from there")
+        assert state(c, "db")["replica"].items() >= {"node": "b", "sent_bytes": 0}.items()
+
+        await do(c, c.leaving.migrate, MigrateVm(vm="db", to="b"))
+        assert (await next_round(b))["node"] == "a"
+        await until(lambda: not held_files(b), "the end of the replica beside its machine")
+
+        monkeypatch.setattr(a.pools, "_reserved", 2**60)
+        await hurry(b)
+        await until(lambda: "too little space" in state(b, "db")["replica"]["why"], "a refusal")
+        monkeypatch.setattr(service, "PATIENCE", 0)
+        await until(lambda: not held_files(a), "the end of the old replica")
+        assert await replica(c) == disks(b)
+
+        await do(b, b.machines.delete, DeleteVm(vm="db", force=True))
+        await until(lambda: not held_files(c), "its end with the machine")
+
+
+async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        for name, kind in (("base", "disk"), ("kernel", "boot")):
+            (tmp_path / name).write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa") * 2048)
+            await bring(a, name, tmp_path / name, kind)
+        parts = {"image": "base", "kernel": "kernel", "firmware": "uefi"}
+        machine = await create(a, "db", start=False, **parts, **HOURLY)
+        a.pools.get("local").place(volumes.variables_file(machine.id)).write_bytes(b"boot order")
+        await next_round(a)
+        with pytest.raises(VmConflictError, match="the replica of db cannot be without it"):
+            await b.images.delete("kernel")
+
+        await do(b, b.swarm.replicas.clone, CloneReplica(replica="db", name="db-2"))
+        clone, pool = b.inventory.machine("db-2"), b.pools.get("local")
+        assert disks(b, "db-2") == disks(a)
+        assert clone.kernel == b.inventory.image("kernel").id
+        assert pool.place(volumes.variables_file(clone.id)).read_bytes() == b"boot order"
+        assert all(b.hypervisor.path(disk).exists() for disk in clone.disks)
+
+        await b.swarm.replicas.delete("db")
+        assert (await next_round(a))["sent_bytes"] == MIB
+
+
+async def test_superseded_disks_can_be_read_until_their_time_is_over(host, monkeypatch):
+    async with host.running() as parts:
+        await create(parts, "db", start=False)
+        await do(parts, parts.machines.snapshot, TakeSnapshot(vm="db", name="one"))
+        machine = parts.inventory.machine("db")
+        [place] = await files.set_aside(parts.pools, machine)
+        await files.remove_superseded(parts.pools)
+        assert content(place / machine.disks[0].file) == bytes(MIB)
+        monkeypatch.setattr(files, "KEPT_DAYS", -1)
+        await files.remove_superseded(parts.pools)
+        assert not place.exists()
+
+
+async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):
+    shared = {"pools": {"team": str(tmp_path_factory.mktemp("team"))}, "shared_pools": ("team",)}
+    async with host.running(**shared) as parts:
+        await create(parts, "db", start=False, on_node_loss="restart", **HOURLY)
+        await until(lambda: "no other node" in state(parts, "db")["replica"]["why"], "a reason")
+        assert state(parts, "db")["exposed"] == "no other node has a replica of it yet"
+        assert parts.swarm.failover.limits()["not_fenced_against"]
+        with pytest.raises(VmConflictError, match="cannot restart on another node"):
+            await parts.machines.edit(EditVm(vm="db", replicate_seconds=0))
+        with pytest.raises(VmConflictError, match="both a replica and files in the pool team"):
+            await parts.machines.add_disk(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
