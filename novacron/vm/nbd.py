@@ -181,7 +181,13 @@ async def served(
                 if not await _connect(server, place, process):
                     why = f"{qemu_img.SERVER} did not start"
                     raise VmUnavailableError(f"cannot {what}", why=why)
-                yield server
+                try:
+                    yield server
+                except trio.BrokenResourceError as exc:
+                    with trio.move_on_after(10 * AGAIN):
+                        why = f"{qemu_img.SERVER} ended with {await process.wait()}"
+                        raise VmUnavailableError(f"cannot {what}", why=why) from exc
+                    raise
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
