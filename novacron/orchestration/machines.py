@@ -87,10 +87,10 @@ class Machines:
         pools: Pools,
     ) -> None:
         self._node = {"node": node_name}
-        self.exposed: Callable[[Machine], str] = lambda machine: ""
-        """Why no other node would start a machine now that is to survive this one."""
         self.replica: Callable[[Machine], JsonObject | None] = lambda machine: None
         """Where the replica of a machine is, and how old."""
+        self.exposed: Callable[[Machine], str] = lambda machine: ""
+        """Why no other node would start a machine now that is to survive this one."""
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor

@@ -192,9 +192,17 @@ def _is_orphan(pid: str) -> bool:
     if found is None:
         return False
     try:
-        return _begin(found[1].decode()) != found[2]
+        return _begin(found[1].decode()) != found[2] and _has_our_clock(pid)
     except FileNotFoundError:
         return True
+
+
+def _has_our_clock(pid: str) -> bool:
+    """From another time namespace, as containers may have, every process seems to have begun at another time."""
+    try:
+        return _read_process(pid, "timens_offsets") == _read_process("self", "timens_offsets")
+    except FileNotFoundError:
+        return True  # the kernel has none
 
 
 def _begin(pid: str) -> bytes:

@@ -31,6 +31,7 @@ READS = [
         id="ab54",
         vm="web",
         image="debian-12",
+        replica="db",
         task="c0ff",
         boot_id="",
     )

@@ -24,6 +24,7 @@ BODIES: dict[str, dict[str, Any]] = {
     "vm.snapshot": {"name": "before"},
     "vm.restore": {"snapshot": "before"},
     "vm.clone": {"name": "web-2"},
+    "replica.clone": {"name": "db-2"},
     "vm.migrate": {"to": "node-b"},
     "vm.migrate.plan": {"to": "node-b"},
     "vm.disk.add": {"name": "data", "size_bytes": 2**30},
@@ -36,7 +37,13 @@ BODIES: dict[str, dict[str, Any]] = {
 
 async def call(client: httpx.AsyncClient, row: Operation) -> httpx.Response:
     path = row.path.format(
-        vm="web", image="debian-12", task=TASK_ID, snapshot="before", disk="data", node="gone"
+        vm="web",
+        replica="db",
+        image="debian-12",
+        task=TASK_ID,
+        snapshot="before",
+        disk="data",
+        node="gone",
     )
     body = BODIES.get(row.name)
     return await client.request(row.method, f"/api/v1{path}", json=body)

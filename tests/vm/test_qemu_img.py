@@ -127,14 +127,17 @@ trio.run(lambda: qemu_img.run("info", "x", what="look"))
 """
 
 
-def _caller() -> subprocess.Popen[bytes]:
-    return subprocess.Popen([sys.executable, "-c", CALL])
+def _caller(*wrapper: str) -> subprocess.Popen[bytes]:
+    return subprocess.Popen([*wrapper, sys.executable, "-c", CALL])
 
 
-async def test_a_killed_nodes_calls_end_with_the_next_node_and_no_others(program: Path) -> None:
+@pytest.mark.parametrize("wrapper", ["", "unshare --map-root-user --time --boottime 86400"])
+async def test_a_killed_nodes_calls_end_with_the_next_node_and_no_others(
+    program: Path, wrapper: str
+) -> None:
     os.mkfifo(f"{program}.fifo")
     _script(program, 'echo $$ >"$0.$PPID"; read x <"$0.fifo"')
-    callers = [_caller(), _caller()]
+    callers = [_caller(), _caller(*wrapper.split())]
     try:
         said = [program.with_name(f"qemu-img.{caller.pid}") for caller in callers]
         while not all(path.exists() and path.read_text().endswith("\n") for path in said):
@@ -146,6 +149,7 @@ async def test_a_killed_nodes_calls_end_with_the_next_node_and_no_others(program
         qemu_img.end_orphans()
         while killed.is_running() and killed.status() != psutil.STATUS_ZOMBIE:
             await trio.sleep(0.02)
+        assert not qemu_img._is_orphan(str(other.pid))
         assert other.is_running()
         other.kill()
     finally:
