@@ -144,7 +144,7 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         await nursery.start(lost.run)
         await until(lambda: not lost.parts.inventory.machines, "the end of the old record")
         assert second.runs()
-        assert not lost.parts.hypervisor.directory(db.id).exists()
+        assert db.id not in lost.parts.power.guests | lost.parts.power.last_exit
         [stale] = lost.host.root.glob("vm/pool/**/root.qcow2")
         assert ("superseded" in stale.parts, content(stale)[0]) == (True, 2)
         await holder.parts.machines.delete(DeleteVm(vm="db", force=True), "test")
