@@ -42,7 +42,7 @@ async def make(pool: Pool, image: Image) -> None:
     path = pool.place(image_file(image))
     ranges = await qemu_img.data(path, image.format, what=what)
     place = pool.new_place()
-    options = ["--read-only", f"--format={format}", f"--export-name={EXPORT}"]
+    options = ["--read-only", f"--format={image.format}", f"--export-name={EXPORT}"]
     try:
         async with (
             nbd.served(str(path), options, what, NICE) as server,
