@@ -53,6 +53,7 @@ COMMANDS = {
     "image": "image",
     "task": "task",
     "pool": "pool",
+    "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
     "help": "help",
@@ -66,6 +67,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "replica": "list",
     "node": "capacity",
     "cluster": "status",
 }

@@ -3,6 +3,7 @@ what takes time, or has effects on disk, becomes a task."""
 
 from __future__ import annotations
 
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -61,6 +62,8 @@ _AT_ONCE = {
     "where",
     "network_bps",
     "on_node_loss",
+    "on_host_shutdown",
+    "replicate_seconds",
 }
 """What may change under a running machine."""
 
@@ -84,6 +87,8 @@ class Machines:
         pools: Pools,
     ) -> None:
         self._node = {"node": node_name}
+        self.replica: Callable[[Machine], JsonObject | None] = lambda machine: None
+        """Where the replica of a machine is, and how old."""
         self.exposed: Callable[[Machine], str] = lambda machine: ""
         """Why no other node would start a machine now that is to survive this one."""
         self.shared: Callable[[Machine], Awaitable[None]] = _at_once
@@ -116,7 +121,8 @@ class Machines:
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [
-            summary(machine, self._power, busy.get(machine.id, ""), accelerator) | self._node
+            summary(machine, self._power, busy.get(machine.id, ""), accelerator)
+            | self._in_cluster(machine)
             for machine in sorted(
                 self._inventory.machines.values(), key=lambda machine: machine.name.lower()
             )
@@ -135,6 +141,7 @@ class Machines:
         machine = self._inventory.machine(reference)
         guest = self._power.guests.get(machine.id)
         used = await trio.to_thread.run_sync(self._used, machine)
+        copied_at = (self.replica(machine) or {}).get("copied_at")
         return {
             **summary(
                 machine,
@@ -143,9 +150,12 @@ class Machines:
                 self._hypervisor.accelerator_name,
             ),
             **details(machine, guest, used, str(self._hypervisor.directory(machine.id))),
-            **self._node,
-            "exposed": self.exposed(machine),
+            **self._in_cluster(machine),
+            "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
+
+    def _in_cluster(self, machine: Machine) -> JsonObject:
+        return {**self._node, "exposed": self.exposed(machine), "replica": self.replica(machine)}
 
     def _used(self, machine: Machine) -> dict[str, int]:
         found = {}
@@ -216,7 +226,7 @@ class Machines:
             changes["disks"] = tuple(disk for disk in machine.disks if disk.kind != "cdrom")
         changed = machine.model_copy(update=changes)
         self._admission.check_size(changed)
-        if "on_node_loss" in changes:
+        if changes.keys() & {"on_node_loss", "replicate_seconds"}:
             check_survives(changed, self._inventory.images, self._pools.all())
         running = machine.id in self._power.guests
         if wanted.publish is not None:
