@@ -215,3 +215,6 @@ def open_site(count: int, **settings: str) -> Iterator[Site]:
             yield site
         finally:
             print(*site.log(), sep="\n")
+            for host in site.hosts:
+                if host.process is not None and (status := host.process.process.poll()) is not None:
+                    print(f"{host.name} has ended with {status}: {host.process.text()[-4000:]}")
