@@ -110,6 +110,8 @@ class Site:
             "vm.pools": json.dumps({"team": str(root / "team")}),
             "vm.shared_pools": '["team"]',
             "vm.reserved_disk_bytes": "0",
+            # On a starved machine a node takes its slow API for broken, and restarts it under the test.
+            "boot.health.failures": "100",
         }
         self.hosts = [Host(lab, self._router, root, number, **settings) for number in range(count)]
         for host in self.hosts:
