@@ -210,6 +210,7 @@ def test_every_test_directory_mirrors_something() -> None:
         "integration",
         "compat",
         "chaos",
+        "trials",
         "lab",
         "packaging",
         "bench",

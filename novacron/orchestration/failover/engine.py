@@ -7,9 +7,9 @@ the launcher stops it at the end of that term, also when nobody here is left to 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
@@ -19,6 +19,7 @@ from novacron.cluster.fence.owners import NOBODY, Owner, Owners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
+from novacron.orchestration.failover.contract import Hosted
 from novacron.orchestration.failover.core import Seen, may_try, pause, step
 from novacron.vm.errors import VmUnavailableError
 
@@ -38,60 +39,6 @@ SURVEY: Final = 10.0
 RETRY: Final = 0.5
 """Seconds after a heartbeat without an answer."""
 FAREWELL: Final = 2.0
-
-
-class Hosted(Protocol):
-    """The machines of this node."""
-
-    def ids(self) -> Collection[str]: ...
-
-    def marked(self) -> Collection[str]:
-        """Those that another node may have taken whenever this one was away: durably on record."""
-        ...
-
-    async def mark(self, id: str) -> None: ...
-
-    async def unmark(self, id: str) -> None: ...
-
-    def busy(self, id: str) -> bool:
-        """Whether a task works on what others would have to know of it."""
-        ...
-
-    def description(self, id: str) -> bytes | None:
-        """What another node needs to start it; None: it stays with this one."""
-        ...
-
-    def runs(self, id: str) -> bool: ...
-
-    async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
-        """Have those that run stopped at *until*, and go on before. Returns those that can be."""
-        ...
-
-    async def ranks(
-        self, described: Mapping[str, bytes], lost: Collection[str]
-    ) -> Mapping[str, int | str]:
-        """Which choice this node is for each machine, 0 for the best, or why it cannot have it."""
-        ...
-
-    async def adopt(self, id: str, description: bytes, lost: str) -> None:
-        """Have it on record here, marked. *lost*: id of the node that it is taken from."""
-        ...
-
-    async def run(self, id: str) -> None:
-        """Start it if it is to run. Raises NovaCronError: it does not run here."""
-        ...
-
-    async def drop(self, id: str) -> None:
-        """End it at once, and forget it but for its disks: another node has it."""
-        ...
-
-    def noticed(self, lost: Collection[str], doubtful: Collection[str]) -> None:
-        """These nodes are *lost*; the *doubtful* ones may be, and nothing is taken from them."""
-        ...
-
-    def paused(self, *, away: bool) -> None:
-        """Those that are marked stand still since this moment, or go on again."""
-        ...
 
 
 class Failover:
