@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import trio
@@ -91,6 +91,8 @@ class Machines:
         """Where the replica of a machine is, and how old."""
         self.exposed: Callable[[Machine], str] = lambda machine: ""
         """Why no other node would start a machine now that is to survive this one."""
+        self.shared: Callable[[Machine], Awaitable[None]] = _at_once
+        """Returns once a change of such a machine survives this node too; raises VmUnavailableError."""
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
@@ -237,6 +239,7 @@ class Machines:
         await self._inventory.keep(changed)
         if "name" in changes:
             self._power.renamed(machine.id, changed.name)
+        await self.shared(changed)
         return await self.view(machine.id)
 
     def _published(self, machine: Machine, wanted: EditVm) -> tuple[object, ...]:
@@ -315,6 +318,8 @@ class Machines:
 
     async def _ended(self, running: Running, machine: Machine, wanted: str) -> None:
         changed = self._inventory.machine(machine.id).model_copy(update={"wanted": wanted})
+        if changed.on_node_loss == "restart":
+            await self.shared(await self._inventory.keep(changed))
         await running.commit(
             self._inventory.putting(changed), result={"id": changed.id, "name": changed.name}
         )
@@ -405,3 +410,7 @@ def _tail(path: Path, count: int) -> str:
         return ""
     except OSError as exc:
         raise VmUnavailableError("cannot read the console's log", why=exc.strerror or "") from exc
+
+
+async def _at_once(machine: Machine) -> None:
+    """Where no other node takes any."""

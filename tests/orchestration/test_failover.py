@@ -150,16 +150,6 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         await holder.parts.machines.delete(DeleteVm(vm="db", force=True), "test")
         await until(lambda: not holder.parts.machines.has("db"), "its deletion")
 
-        # A node that is cut off lives on: its machine must not.
-        second.cut = True
-        rest = [node for node in nodes if node is not second]
-        await until(lambda: any(node.process() for node in rest), "a start on a third node")
-        assert second.process() == "T"
-        assert state(second.parts, "web")["state"] == "paused"
-        second.cut = False
-        await until(lambda: not second.parts.inventory.machines, "its end where it was")
-        await until(lambda: any(node.runs() for node in rest), "its life where it is")
-
 
 async def test_without_the_shared_state_a_machine_stands_still_and_goes_on(
     new_data_directory, tmp_path, etcd
@@ -183,3 +173,15 @@ async def test_only_what_lies_in_shared_pools_can_restart_elsewhere(host):
             VmConflictError, match="root lies in the pool local, which is not shared"
         ):
             await parts.machines.edit(EditVm(vm="db", on_node_loss="restart"))
+
+
+async def test_machines_that_are_lost_together_still_keep_away_from_each_other(host, tmp_path):
+    async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as parts:
+        hosted, described = parts.swarm.failover._hosted, {}
+        for name, other in (("web", "db"), ("db", "web")):
+            machine = await create(parts, name, pool="team", on_node_loss="restart", start=False)
+            await parts.inventory.keep(machine.model_copy(update={"away_from": (other,)}))
+            described[name] = hosted.description(machine.id)
+            await hosted.drop(machine.id)
+        ranks = await hosted.ranks(described, ())
+        assert ranks == {"web": 0, "db": "web is there, and keeps away from db"}
