@@ -1,0 +1,238 @@
+"""Writes novacron.proto from the table of operations, and compiles it for the node.
+
+The file itself remembers the numbers: a field keeps its own, a new one gets the next, and the number
+of one that went or changed its type is reserved.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import re
+import tempfile
+import textwrap
+from collections.abc import Iterable
+from importlib.resources import files
+from pathlib import Path
+from typing import Any, cast
+
+from google.protobuf import descriptor_pb2, struct_pb2, text_format
+from grpc_health.v1 import health_pb2
+from grpc_reflection.v1alpha import reflection_pb2
+from grpc_tools import protoc
+
+from novacron.api.grpc.methods import OTHERS, PACKAGE, WRAPPED, Method, camel_case, methods
+from novacron.api.operations import Operation, answers
+from novacron.api.rest.router import Router
+from novacron.api.websocket.streams import Streams
+from novacron.security.access.policy import RULES
+
+PROTO = Path(__file__).resolve().parents[2] / "novacron/api/grpc/novacron.proto"
+
+HEAD = f"""\
+// The interface of a NovaCron node. `make docs` writes this file and keeps its field numbers.
+//
+// Metadata: "authorization: Bearer TOKEN"; "novacron-node: NODE" has another node answer.
+// A field of a request that is not set has its default; one of an answer that is null is not set.
+
+syntax = "proto3";
+
+package {PACKAGE};
+
+import "google/protobuf/struct.proto";
+
+option java_multiple_files = true;
+option java_outer_classname = "NovaCronProto";
+"""
+SCALARS = {
+    "string": "string",
+    "integer": "int64",
+    "number": "double",
+    "boolean": "bool",
+    "bytes": "bytes",
+}
+STRUCT, VALUE = "google.protobuf.Struct", "google.protobuf.Value"
+DATA = {"type": "bytes", "description": "Up to 1 MiB."}
+CHUNK = {
+    "description": "A part of a stream.",
+    "properties": {
+        "data": DATA,
+        "sha256": {"type": "string", "description": "Of all data; in an export's last message."},
+    },
+    "required": ["data", "sha256"],
+}
+ABOUT = {
+    "EventWatch": "What changes, as it does. The first message comes at once. To resume, give the last"
+    " `next` as `after`.",
+    "TaskWatch": "A task as it is now and after each change, until it has ended.",
+    "ImageUpload": "An image of the client's.",
+    "VmExport": "A machine as an archive, to keep or to import elsewhere.",
+}
+"""Where what the handler says of itself is not true of the method."""
+OPENING = " The first message has the parameters; of the others only `data` counts."
+
+Schema = dict[str, Any]
+
+
+class Messages:
+    """The messages of the file, numbered as in the text *before*."""
+
+    def __init__(self, before: str) -> None:
+        self._before = dict(re.findall(r"^message (\w+) \{$(.*?)^\}", before, re.M | re.S))
+        self._shapes: dict[str, list[str]] = {}
+        self.texts: dict[str, list[str]] = {}
+
+    def add(self, name: str, schema: Schema, asked: bool) -> None:
+        """The message of a record, and those of the records in it. *asked*: it is a request."""
+        known = schema.get("$defs", {})
+        for inner, record in known.items():
+            if "properties" in record:
+                self._add(_name(inner, asked), record, known, asked)
+        if "$ref" not in schema:
+            self._add(name, schema, known, asked)
+
+    def _add(self, name: str, record: Schema, known: Schema, asked: bool) -> None:
+        properties = dict(record.get("properties", {}))
+        if record.get("additionalProperties") and not asked:
+            properties[OTHERS] = {"type": "object", "description": "Whatever else REST has here."}
+        fields, wrappers = {}, []
+        for field, schema in properties.items():
+            kind = _type(schema, known, asked)
+            nullable = {"type": "null"} in schema.get("anyOf", ())
+            if kind in SCALARS.values():
+                if asked or nullable:
+                    kind = f"optional {kind}"
+            elif asked and _is_collection(kind) and (nullable or schema.get("default")):
+                wrappers.append(f"  message {camel_case(field)} {{ {kind} {WRAPPED} = 1; }}")
+                kind = camel_case(field)
+            required = asked and field in record.get("required", ())
+            fields[f"{kind} {field}"] = _about(schema, required, asked)
+        if self._shapes.setdefault(name, list(fields)) != list(fields):
+            raise SystemExit(f"two different records are called {name}: rename one")
+        self.texts[name] = [
+            *_comment(record.get("description", ""), ""),
+            f"message {name} {{",
+            *wrappers,
+            *_numbered(fields, self._before.get(name, "")),
+            "}",
+        ]
+
+
+def _numbered(fields: dict[str, str], before: str) -> Iterable[str]:
+    found = re.findall(r"^  (?:optional )?(\w.*) = (\d+);$", before, re.M)
+    numbers = {field: int(number) for field, number in found}
+    reserved = [int(number) for number in re.findall(r"^  reserved (\d+);$", before, re.M)]
+    highest = max([0, *numbers.values(), *reserved])
+    for field, about in fields.items():
+        number = numbers.pop(field.removeprefix("optional "), None) or (highest := highest + 1)
+        yield from _comment(about, "  ")
+        yield f"  {field} = {number};"
+    for number in sorted([*reserved, *numbers.values()]):
+        yield f"  reserved {number};"
+
+
+def _name(record: str, asked: bool) -> str:
+    return f"{record}Input" if asked else record
+
+
+def _choices(schema: Schema) -> list[Schema]:
+    return [one for one in schema.get("anyOf", [schema]) if one != {"type": "null"}]
+
+
+def _is_collection(kind: str) -> bool:
+    return kind.startswith(("repeated ", "map<"))
+
+
+def _type(schema: Schema, known: Schema, asked: bool) -> str:
+    """Whatever Protocol Buffers have no type for is a value of JSON."""
+    if "anyOf" in schema:
+        kinds = {_type(one, known, asked) for one in _choices(schema)}
+        return kinds.pop() if len(kinds) == 1 else VALUE
+    if "$ref" in schema:
+        name = schema["$ref"].rpartition("/")[2]
+        is_record = "properties" in known[name]
+        return _name(name, asked) if is_record else _type(known[name], known, asked)
+    kind = schema.get("type", "")
+    if kind not in ("array", "object"):
+        return SCALARS.get(kind, VALUE)
+    inner = schema.get("items" if kind == "array" else "additionalProperties")
+    each = _type(inner, known, asked) if isinstance(inner, dict) and "anyOf" not in inner else VALUE
+    each = VALUE if _is_collection(each) else each
+    if kind == "array":
+        return f"repeated {each}"
+    return STRUCT if each == VALUE else f"map<string, {each}>"
+
+
+def _about(schema: Schema, required: bool, asked: bool) -> str:
+    words = [schema.get("description", "")]
+    # Strings, not enums: a newer node may know more of them than the one that passes its answer on.
+    if values := [str(value) for one in _choices(schema) for value in one.get("enum", ())]:
+        words.append(f"One of: {', '.join(values)}.")
+    if required:
+        words.append("Required.")
+    elif asked and schema.get("default"):
+        words.append(f"Default: {json.dumps(schema['default'])}.")
+    return " ".join(words)
+
+
+def _comment(text: str, indent: str) -> list[str]:
+    return [f"{indent}// {line}" for line in textwrap.wrap(" ".join(text.split()), 95)]
+
+
+def _rpc(method: Method, messages: Messages) -> list[str]:
+    row = method.row
+    request = row.request_record().model_json_schema()
+    request.pop("description", None)
+    about = ABOUT.get(method.name) or inspect.getdoc(row.handler) or ""
+    if method.kind == "watch":
+        del request["properties"]["wait"]
+    if method.takes_stream:
+        request["properties"]["data"] = DATA
+        about += OPENING
+    messages.add(f"{method.name}Request", request, asked=True)
+    answer, schema = "Chunk", CHUNK
+    if isinstance(row, Operation) or row.uploads:
+        record = row.answer_record() if isinstance(row, Operation) else answers.TaskStarted
+        answer, schema = record.__name__, record.model_json_schema(mode="serialization")
+    messages.add(answer, schema, asked=False)
+    if role := RULES[row.action].role:
+        about += f" Role: {role.value}."
+    # With its package: a method may have the name of a message.
+    takes = f"{'stream ' * method.takes_stream}{method.name}Request"
+    gives = f"{'stream ' * method.gives_stream}{PACKAGE}.{answer}"
+    return [*_comment(about, "  "), f"  rpc {method.name}({takes}) returns ({gives});"]
+
+
+def rendered(before: str) -> str:
+    messages = Messages(before)
+    nothing = cast(Any, None)
+    lines = [HEAD, "service NovaCron {"]
+    for method in methods(Router(nothing).operations, Streams(nothing).rows()):
+        lines += _rpc(method, messages)
+    lines.append("}")
+    for _, text in sorted(messages.texts.items()):
+        lines += ["", *text]
+    return "\n".join([*lines, ""])
+
+
+def compiled(proto: Path) -> bytes:
+    """The descriptors of *proto*, of health and of reflection."""
+    with tempfile.NamedTemporaryFile() as made:
+        paths = [f"-I{proto.parent}", f"-I{files('grpc_tools') / '_proto'}"]
+        if protoc.main(["protoc", *paths, f"-o{made.name}", proto.name]):
+            raise SystemExit(f"{proto} does not compile")
+        [own] = descriptor_pb2.FileDescriptorSet.FromString(made.read()).file
+    standard = [
+        descriptor_pb2.FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
+        for module in (struct_pb2, health_pb2, reflection_pb2)
+    ]
+    # Version 1 of reflection is its alpha under another name; clients ask for either.
+    text = text_format.MessageToString(standard[-1]).replace("v1alpha", "v1")
+    first = text_format.Parse(text, descriptor_pb2.FileDescriptorProto())
+    first.ClearField("options")
+    return descriptor_pb2.FileDescriptorSet(file=[*standard, first, own]).SerializeToString()
+
+
+if __name__ == "__main__":
+    PROTO.write_text(rendered(PROTO.read_text()))
+    PROTO.with_name("descriptors.binpb").write_bytes(compiled(PROTO))

@@ -1,0 +1,1 @@
+"""The table of operations as gRPC. Imported with the first call."""

@@ -1,0 +1,219 @@
+"""One call as gRPC has it on HTTP/2: messages with their length, a deadline, a status at the end."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import struct
+import zlib
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Any
+from urllib.parse import quote
+
+import trio
+from google.protobuf.message import DecodeError
+
+from novacron import observe
+from novacron.api.errors import BodyTooLargeError, InvalidRequestError
+from novacron.api.grpc.messages import decode, encode
+from novacron.api.rest.call import Disconnected
+from novacron.api.rest.problems import problem_of
+from novacron.errors import NovaCronError
+from novacron.http.asgi import Headers, Message, Receive, Scope, Send, find_header
+
+
+class Code(IntEnum):
+    OK = 0
+    CANCELLED = 1
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
+
+
+CODES: dict[int | str, Code] = {
+    "api.deadline": Code.DEADLINE_EXCEEDED,
+    "api.no_route": Code.UNIMPLEMENTED,
+    401: Code.UNAUTHENTICATED,
+    403: Code.PERMISSION_DENIED,
+    404: Code.NOT_FOUND,
+    408: Code.DEADLINE_EXCEEDED,
+    409: Code.FAILED_PRECONDITION,
+    413: Code.RESOURCE_EXHAUSTED,
+    422: Code.INVALID_ARGUMENT,
+    429: Code.RESOURCE_EXHAUSTED,
+    502: Code.UNAVAILABLE,
+    503: Code.UNAVAILABLE,
+}
+"""By a problem's code, or else by its status in HTTP."""
+
+LONGEST_TEXT = 1500
+"""Bytes of an error's text. Escaping triples them, and clients refuse trailers above 8 KiB."""
+_PREFIX = struct.Struct(">BI")
+"""Whether a message is compressed, and its length."""
+_TIMEOUT = re.compile(rb"(\d{1,9})([HMSmun])")
+_SECONDS = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+
+_calls = observe.Counter(
+    "novacron_api_grpc_calls_total", "Calls by gRPC that ended, by status.", ("code",)
+)
+
+
+class Exchange:
+    """Args:
+    method: Its descriptor; None where there is no such method.
+    """
+
+    def __init__(self, method: Any, scope: Scope, receive: Receive, send: Send) -> None:
+        self._method = method
+        self._receive = receive
+        self._send = send
+        self._asked: Headers = scope["headers"]
+        self._held = bytearray()
+        self._whole = False
+        self._begun = False
+        self._trailers: dict[bytes, bytes] = {}
+        self.code: Code | None = None
+        self.request_id = ""
+        self.wanted: trio.CancelScope = scope["state"]["wanted"]
+        """Cancelled when the client leaves, or its deadline passes."""
+        self._deadline = math.inf
+        if timeout := _TIMEOUT.fullmatch(find_header(self._asked, b"grpc-timeout") or b""):
+            self._deadline = trio.current_time() + int(timeout[1]) * _SECONDS[timeout[2]]
+            self.wanted.deadline = self._deadline
+
+    # --- What comes -----------------------------------------------------------------------------
+
+    async def receive(self, limit: int, key: str = "") -> dict[str, Any] | None:
+        """The fields of the next message; None once the client has sent all.
+
+        Raises:
+          BodyTooLargeError: it is above *limit*, which the configuration's *key* sets.
+          InvalidRequestError, Disconnected
+        """
+        if not await self._has(1):
+            return None
+        compressed, length = _PREFIX.unpack(await self._take(_PREFIX.size))
+        _check_size(length, limit, key)
+        data = await self._take(length)
+        if compressed:
+            data = self._unpacked(data, limit, key)
+        try:
+            return decode(self._method.input_type, data)
+        except (DecodeError, ValueError):
+            raise _invalid(f"it is not a {self._method.input_type.full_name}") from None
+
+    async def request(self, limit: int, key: str = "") -> dict[str, Any]:
+        """The first message, which is the only one unless the method takes a stream."""
+        fields = await self.receive(limit, key)
+        if fields is None:
+            raise _invalid("the call has none")
+        if not self._method.client_streaming and await self._has(1):
+            raise _invalid("the method takes only one")
+        return fields
+
+    async def _has(self, length: int) -> bool:
+        while len(self._held) < length and not self._whole:
+            message = await self._receive()
+            if message["type"] == "http.disconnect":
+                raise Disconnected
+            self._held += message["body"]
+            self._whole = not message["more_body"]
+        return len(self._held) >= length
+
+    async def _take(self, length: int) -> bytes:
+        if not await self._has(length):
+            raise _invalid("it is shorter than it says")
+        data = bytes(self._held[:length])
+        del self._held[:length]
+        return data
+
+    def _unpacked(self, data: bytes, limit: int, key: str) -> bytes:
+        unpacker = zlib.decompressobj(32 + zlib.MAX_WBITS)  # Takes the heads of both formats.
+        try:
+            data = unpacker.decompress(data, limit + 1)
+        except zlib.error:
+            raise _invalid("it is compressed, but not by gzip or deflate") from None
+        _check_size(len(data), limit, key)
+        if not unpacker.eof:
+            raise _invalid("its compressed data has no end")
+        return data
+
+    # --- What goes ------------------------------------------------------------------------------
+
+    async def begin(self) -> None:
+        if not self._begun:
+            self._begun = True
+            await self._send({**self._start([]), "trailers": True})
+
+    async def send(self, content: Mapping[str, Any]) -> None:
+        data = encode(self._method.output_type, content)
+        await self.begin()
+        body = _PREFIX.pack(0, len(data)) + data
+        await self._send({"type": "http.response.body", "body": body, "more_body": True})
+
+    def fail(self, error: NovaCronError) -> None:
+        problem = problem_of(error)
+        self._note_problem({"status": problem.status, "detail": problem.detail, **problem.members})
+
+    async def refuse(self, message: Message) -> None:
+        """A ``send`` for the gate: the problem document it refuses with becomes the status."""
+        if message["type"] == "http.response.start":
+            headers = dict(message["headers"])
+            self.request_id = headers[b"x-request-id"].decode()
+            if wait := headers.get(b"retry-after"):
+                self._trailers[b"grpc-retry-pushback-ms"] = wait + b"000"
+        elif message["body"]:
+            self._note_problem(json.loads(message["body"]))
+
+    def _note_problem(self, problem: Mapping[str, Any]) -> None:
+        self.code = CODES.get(problem["code"]) or CODES.get(problem["status"], Code.INTERNAL)
+        text = "; ".join(filter(None, [problem["detail"], problem.get("remedy")]))
+        self._trailers[b"grpc-message"] = _escaped(text)
+        self._trailers[b"novacron-code"] = _escaped(problem["code"])
+        if problem.get("key"):
+            self._trailers[b"novacron-key"] = _escaped(problem["key"])
+
+    async def finish(self) -> None:
+        """Send the status. A call that has none was given up by its client."""
+        if self.code is None:
+            late = trio.current_time() >= self._deadline
+            self.code = Code.DEADLINE_EXCEEDED if late else Code.CANCELLED
+        _calls.inc(self.code.name)
+        trailers = [(b"grpc-status", b"%d" % self.code), *self._trailers.items()]
+        if self._begun:
+            await self._send({"type": "http.response.trailers", "headers": trailers})
+        else:
+            # In one frame: clients retry only a call that has had no headers before its status.
+            await self._send({**self._start(trailers), "complete": True})
+
+    def _start(self, more: Headers) -> Message:
+        headers = [(b"content-type", b"application/grpc"), *more]
+        if self.request_id:
+            headers.append((b"x-request-id", self.request_id.encode()))
+        return {"type": "http.response.start", "status": 200, "headers": headers}
+
+
+def _escaped(text: str) -> bytes:
+    cut = text.encode(errors="replace")[:LONGEST_TEXT].decode(errors="ignore")
+    return quote(cut, safe=_UNESCAPED).encode()
+
+
+def _invalid(why: str) -> InvalidRequestError:
+    return InvalidRequestError([("message", why)])
+
+
+def _check_size(length: int, limit: int, key: str) -> None:
+    if length > limit:
+        raise BodyTooLargeError(
+            "the request is too large", why=f"a message may have {limit} bytes", key=key
+        )

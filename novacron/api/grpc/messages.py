@@ -1,0 +1,112 @@
+"""Between Protocol Buffers and the plain values of records.
+
+The messages are those of ``descriptors.binpb``, which ``make docs`` compiles from ``novacron.proto``:
+a node neither builds the schemas of all records nor needs a compiler.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
+from google.protobuf.descriptor import FieldDescriptor
+
+DESCRIPTORS = Path(__file__).with_name("descriptors.binpb")
+OTHERS = "other_fields"
+"""Of a record that may have more fields than it declares: holds these."""
+WRAPPED = "values"
+"""The one field of a message around a list or a map, where "empty" and "not given" differ."""
+
+FILES = {
+    file.name: file
+    for file in descriptor_pb2.FileDescriptorSet.FromString(DESCRIPTORS.read_bytes()).file
+}
+POOL: Any = descriptor_pool.DescriptorPool()
+for _file in FILES.values():
+    POOL.Add(_file)
+
+Convert = Callable[[Any], Any]
+
+
+@cache
+def class_of(descriptor: Any) -> Any:
+    return message_factory.GetMessageClass(descriptor)
+
+
+def decode(descriptor: Any, data: bytes) -> dict[str, Any]:
+    """The fields that are set. Raises DecodeError, and ValueError for a number that JSON has not."""
+    fields: dict[str, Any] = _plain(class_of(descriptor).FromString(data))
+    return fields
+
+
+def encode(descriptor: Any, content: Mapping[str, Any]) -> bytes:
+    """Leaves out fields that the message has not, as those in the answer of a newer node."""
+    try:
+        message = _maker(descriptor)(content)
+    except (TypeError, ValueError, json_format.ParseError):
+        # Keys that are numbers, and names of files that are not UTF-8.
+        text = json.dumps(content, ensure_ascii=False).encode(errors="replace")
+        message = _maker(descriptor)(json.loads(text))
+    data: bytes = message.SerializeToString()
+    return data
+
+
+def _plain(value: Any) -> Any:
+    descriptor = getattr(value, "DESCRIPTOR", None)
+    if descriptor is None:
+        return value
+    if descriptor.file.package == "google.protobuf":
+        return json_format.MessageToDict(value)
+    if descriptor.containing_type is not None:
+        return _plain_field(descriptor.fields[0], getattr(value, WRAPPED))
+    return {field.name: _plain_field(field, one) for field, one in value.ListFields()}
+
+
+def _plain_field(field: Any, value: Any) -> Any:
+    if _is_map(field):
+        return {key: _plain(one) for key, one in value.items()}
+    return [_plain(one) for one in value] if field.is_repeated else _plain(value)
+
+
+def _is_map(field: Any) -> bool:
+    return field.message_type is not None and field.message_type.GetOptions().map_entry
+
+
+@cache
+def _maker(descriptor: Any) -> Convert:
+    """Makes a message of plain values."""
+    made = class_of(descriptor)
+    if descriptor.file.package == "google.protobuf":
+        return lambda content: json_format.ParseDict(content, made())
+    fields = {field.name: _field_maker(field) for field in descriptor.fields}
+
+    def make(content: Mapping[str, Any]) -> Any:
+        given = {
+            name: fields[name](value)
+            for name, value in content.items()
+            if value is not None and name in fields
+        }
+        if OTHERS in fields and (others := content.keys() - fields.keys()):
+            given[OTHERS] = fields[OTHERS]({name: content[name] for name in others})
+        return made(**given)
+
+    return make
+
+
+def _field_maker(field: Any) -> Convert:
+    if _is_map(field):
+        each = _value_maker(field.message_type.fields_by_name["value"])
+        return lambda values: {key: each(one) for key, one in values.items()}
+    each = _value_maker(field)
+    return (lambda values: [each(one) for one in values]) if field.is_repeated else each
+
+
+def _value_maker(field: Any) -> Convert:
+    if (inner := field.message_type) is not None:
+        # Looked up late: a message may hold itself.
+        return lambda value: _maker(inner)(value)
+    return int if field.type == FieldDescriptor.TYPE_INT64 else lambda value: value

@@ -1,0 +1,51 @@
+"""Which method of the service stands for which row."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Literal
+
+from novacron.api.operations import Operation
+from novacron.api.websocket.streams import StreamRow
+from novacron.record import Record
+
+PACKAGE = "novacron.v1"
+SERVICE = f"{PACKAGE}.NovaCron"
+
+Kind = Literal["unary", "watch", "upload", "download", "duplex"]
+
+WATCHES = {"event.list": "EventWatch", "task.read": "TaskWatch"}
+"""Operations that wait for news, and the methods that go on doing so."""
+DOWNLOADS = frozenset({"vm.export"})
+"""Streams to which the client sends nothing."""
+
+
+class Method(Record):
+    name: str
+    kind: Kind
+    row: Operation | StreamRow
+
+    @property
+    def takes_stream(self) -> bool:
+        return self.kind in ("upload", "duplex")
+
+    @property
+    def gives_stream(self) -> bool:
+        return self.kind in ("watch", "download", "duplex")
+
+
+def methods(operations: Iterable[Operation], streams: Iterable[StreamRow]) -> Iterator[Method]:
+    for operation in operations:
+        yield Method(camel_case(operation.name), "unary", operation)
+        if operation.name in WATCHES:
+            yield Method(WATCHES[operation.name], "watch", operation)
+    for row in streams:
+        if row.path == "/events":
+            continue  # EventWatch has it, with messages of a type.
+        kind: Kind = "upload" if row.uploads else "download" if row.name in DOWNLOADS else "duplex"
+        yield Method(camel_case(row.name), kind, row)
+
+
+def camel_case(name: str) -> str:
+    return "".join(part.capitalize() for part in re.split("[._-]", name))

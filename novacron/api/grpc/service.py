@@ -1,0 +1,225 @@
+"""Calls by gRPC, on their way through the gate to the handlers that REST has too."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from novacron.api.errors import RouteNotFoundError
+from novacron.api.grpc.exchange import Code, Exchange
+from novacron.api.grpc.messages import POOL
+from novacron.api.grpc.methods import SERVICE, Method, methods
+from novacron.api.grpc.standard import SERVICES, SMALL, Health, reflected
+from novacron.api.operations import Operation
+from novacron.api.operations.operation import named_node
+from novacron.api.rest.call import Call, Disconnected
+from novacron.api.rest.problems import status_of
+from novacron.api.rest.reading import read_fields
+from novacron.api.rest.router import PREFIX
+from novacron.api.websocket.streams import END, STOPPED
+from novacron.errors import NovaCronError
+from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header
+from novacron.http.websocket import MOST, StoppingError, cause_of
+from novacron.security.access.policy import RULES
+
+if TYPE_CHECKING:
+    from novacron.api.rest.gate import Gate
+
+WAIT = 20.0
+"""Seconds that a watch waits for news before it looks whether its caller's token still holds."""
+
+
+class Grpc:
+    """An ASGI application for requests of the type ``application/grpc``."""
+
+    def __init__(self, gate: Gate, verdict: Callable[[str], tuple[bool, str]]) -> None:
+        self._gate = gate
+        self._health = Health(verdict)
+        self._descriptors = {
+            f"/{service}/{method.name}": method
+            for service in SERVICES
+            for method in POOL.FindServiceByName(service).methods
+        }
+        self._methods = {
+            f"/{SERVICE}/{method.name}": method
+            for method in methods(gate.router.operations, gate.streams.rows())
+        }
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        path, state = scope["path"], scope["state"]
+        descriptor = self._descriptors.get(path)
+        method = descriptor and self._methods.get(path)
+        exchange = Exchange(descriptor, scope, receive, send)
+        state["reads"] = not (method and RULES[method.row.action].changes)
+        state["lasts"] = descriptor and descriptor.server_streaming
+        if descriptor and path.startswith("/grpc.health."):
+            await self._health.answer(descriptor.name, exchange, state["stopping"])
+        else:
+            reflects = descriptor is not None and path.startswith("/grpc.reflection.")
+            rpc = _Rpc(self._gate, exchange, method, reflects)
+            routed = {**scope, "method": "gRPC", "state": {**state, "route": rpc.route}}
+            await self._gate(routed, rpc.read, exchange.refuse)
+        await exchange.finish()
+
+
+class _Rpc:
+    """One call. The gate asks for its route once it knows the caller, has it read once the caller is
+    allowed, and has it answered once a change is on record."""
+
+    _call: Call
+
+    def __init__(
+        self, gate: Gate, exchange: Exchange, method: Method | None, reflects: bool
+    ) -> None:
+        self._gate = gate
+        self._exchange = exchange
+        self._method = method
+        self._reflects = reflects
+        self._fields: dict[str, Any] = {}
+        self._node = ""
+
+    def route(self, call: Call) -> tuple[str, str, AsgiApp]:
+        self._call = call
+        self._exchange.request_id = call.id
+        path = call.scope["path"]
+        if self._method is None and not self._reflects:
+            raise RouteNotFoundError(
+                f"there is no method {path[:200]}", remedy="reflection lists those of this node"
+            )
+        return path, self._method.row.action if self._method else "access.read", self._answer
+
+    async def read(self) -> Message:
+        """A ``receive`` for the gate. Reads the first message, which says what the call is about."""
+        if self._method is not None and self._exchange.code is None:
+            fields = await self._exchange.request(
+                self._gate.max_request_bytes, "api.max_request_bytes"
+            )
+            scope = self._call.scope
+            node = (find_header(scope["headers"], b"novacron-node") or b"").decode(errors="replace")
+            # The audit log names the same target, whichever way a call came.
+            parts = self._method.row.path.split("/")
+            path = "/".join(str(fields.get(p[1:-1], p)) if "{" in p else p for p in parts)
+            scope["path"] = f"{PREFIX}/nodes/{node}{path}" if node else PREFIX + path
+            # No path has an empty part, and handlers count on that.
+            given = {k: v for k, v in fields.items() if v != "" or f"{{{k}}}" not in parts}
+            self._fields, self._node = named_node(given, node) if "{vm}" in parts else (given, node)
+        return {"type": "http.request", "body": b""}
+
+    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        try:
+            if self._method is not None and self._method.kind == "unary":
+                await self._once(self._method, scope["state"])
+            else:
+                with self._exchange.wanted, scope["state"]["stopping"].interrupts() as stop:
+                    await self._stream(scope["state"])
+                    self._exchange.code = Code.OK
+                if stop.cancelled_caught:
+                    raise StoppingError(STOPPED)
+        except Exception as exc:
+            cause = cause_of(exc)
+            if isinstance(cause, NovaCronError) and status_of(cause) != 500:
+                self._exchange.fail(cause)
+                self._call.status = status_of(cause)
+                return
+            if not isinstance(cause, Disconnected):
+                raise
+        # To cancel is how a client leaves a console.
+        if self._exchange.code is Code.OK or (self._method and self._method.kind == "duplex"):
+            self._call.status = 200
+
+    async def _once(self, method: Method, state: dict[str, Any]) -> None:
+        operation = method.row
+        assert isinstance(operation, Operation)
+        request = read_fields(operation.request_record(), self._fields)
+        wanted = self._exchange.wanted
+        if wanted.cancel_called:
+            return
+        # A change that has begun is finished, as with REST: no client decides where it breaks off.
+        with trio.CancelScope() if RULES[operation.action].changes else wanted:
+            answer = await self._gate.router.perform(operation, request, self._node, state)
+            await self._exchange.send(answer)
+            self._exchange.code = Code.OK
+
+    async def _stream(self, state: dict[str, Any]) -> None:
+        if self._method is None:
+            state["deadline"].deadline = math.inf
+            while (asked := await self._exchange.receive(SMALL)) is not None:
+                await self._exchange.send(reflected(asked))
+                await trio.lowlevel.checkpoint()
+            return
+        row = self._method.row
+        data = self._fields.pop("data", b"")
+        request = read_fields(row.request_record(), self._fields)
+        if isinstance(row, Operation):
+            await self._watch(row, request, state)
+            return
+        patience = self._gate.request_timeout if row.uploads else math.inf
+        work = await self._gate.streams.placed(row, state["caller"], request, self._node)
+        await work(_Chunks(self._exchange, data, state["deadline"], patience))
+
+    async def _watch(self, operation: Operation, request: Any, state: dict[str, Any]) -> None:
+        """Answer at once, and again whenever there is news. Nothing is queued: a slow client is
+        behind in the feed that all share."""
+        state["deadline"].deadline = math.inf
+        first, checked = True, trio.current_time()
+        while True:
+            answer: Any = await self._gate.router.perform(operation, request, self._node, state)
+            if trio.current_time() - checked >= WAIT:
+                await self._gate.authenticate(self._call)
+                checked = trio.current_time()
+            if "events" in answer:
+                news, known = answer["events"] or answer["lost"], {"after": answer["next"]}
+                last = False
+            else:
+                news, known = answer["version"] > request.version, {"version": answer["version"]}
+                last = answer["state"] not in ("waiting", "running")
+            if first or news or last:
+                await self._exchange.send(answer)
+            if last:
+                return
+            first, request = False, request.model_copy(update={**known, "wait": WAIT})
+            await trio.lowlevel.checkpoint()
+
+
+class _Chunks:
+    """The messages of a call, with the face of a WebSocket.
+
+    Args:
+      first: The data of the message that opened it.
+      patience: Seconds for each further one to arrive.
+    """
+
+    def __init__(
+        self, exchange: Exchange, first: bytes, deadline: trio.CancelScope, patience: float
+    ) -> None:
+        self._exchange = exchange
+        self._first = first
+        self._deadline = deadline
+        self._patience = patience
+        self._ended = False
+
+    async def accept(self) -> None:
+        self._deadline.deadline = math.inf
+        await self._exchange.begin()
+
+    async def receive(self) -> bytes | str | None:
+        if self._ended:
+            await trio.sleep_forever()  # The client still listens, until it cancels.
+        data, self._first = self._first, b""
+        self._deadline.deadline = trio.current_time() + self._patience
+        while not data and not self._ended:
+            await trio.lowlevel.checkpoint()
+            fields = await self._exchange.receive(MOST)
+            self._ended = fields is None
+            data = fields.get("data", b"") if fields else b""
+        self._deadline.deadline = math.inf
+        return data or END
+
+    async def send(self, data: bytes) -> None:
+        await self._exchange.send({"data": data})
+
+    async def tell(self, content: Mapping[str, Any]) -> None:
+        await self._exchange.send(content)

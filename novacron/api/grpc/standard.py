@@ -1,0 +1,94 @@
+"""The services that tools expect of every server of gRPC: health and reflection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import trio
+
+from novacron.api.grpc.exchange import Code, Exchange
+from novacron.api.grpc.messages import FILES, POOL
+from novacron.api.grpc.methods import SERVICE
+from novacron.api.rest.call import Disconnected
+from novacron.errors import NovaCronError
+from novacron.http.stopping import Stopping
+
+SERVICES = [f"{file.package}.{one.name}" for file in FILES.values() for one in file.service]
+SMALL = 1024
+"""Bytes of a request to either."""
+
+PROBES = {"": "/readyz", SERVICE: "/readyz", "liveness": "/livez", "startup": "/startupz"}
+"""What a client may ask the health of, and the probe that says it."""
+ARRIVAL = 10.0
+"""Seconds for a request to arrive."""
+LOOK_AGAIN = 1.0
+WATCHERS = 1000
+"""Calls of Watch at once: they need no token."""
+
+
+class Health:
+    """``grpc.health.v1.Health``. As the probes, it stands in front of the gate."""
+
+    def __init__(self, verdict: Callable[[str], tuple[bool, str]]) -> None:
+        self._verdict = verdict
+        self._watchers = trio.CapacityLimiter(WATCHERS)
+
+    async def answer(self, method: str, exchange: Exchange, stopping: Stopping) -> None:
+        try:
+            with exchange.wanted:
+                with trio.fail_after(ARRIVAL):
+                    service = (await exchange.request(SMALL)).get("service", "")
+                if method == "Watch":
+                    exchange.code = await self._watch(service, exchange, stopping)
+                elif service not in PROBES:
+                    exchange.code = Code.NOT_FOUND
+                else:
+                    every = {"statuses": {name: self._status(name) for name in PROBES}}
+                    await exchange.send(every if method == "List" else self._status(service))
+                    exchange.code = Code.OK
+        except (Disconnected, trio.TooSlowError):
+            return
+        except NovaCronError as exc:
+            exchange.fail(exc)
+
+    async def _watch(self, service: str, exchange: Exchange, stopping: Stopping) -> Code:
+        if not self._watchers.available_tokens:
+            return Code.RESOURCE_EXHAUSTED
+        async with self._watchers:
+            told = None
+            while True:
+                if (status := self._status(service)) != told:
+                    await exchange.send(told := status)
+                if stopping.begun:
+                    return Code.UNAVAILABLE
+                with stopping.interrupts():
+                    await trio.sleep(LOOK_AGAIN)
+
+    def _status(self, service: str) -> dict[str, str]:
+        if service not in PROBES:
+            return {"status": "SERVICE_UNKNOWN"}
+        return {"status": "SERVING" if self._verdict(PROBES[service])[0] else "NOT_SERVING"}
+
+
+def reflected(request: dict[str, Any]) -> dict[str, Any]:
+    """The answer to one request of ``ServerReflectionInfo``."""
+    try:
+        answer = _looked_up(request)
+    except KeyError:
+        answer = {"error_response": {"error_code": Code.NOT_FOUND, "error_message": "not found"}}
+    return {"valid_host": request.get("host"), "original_request": request, **answer}
+
+
+def _looked_up(request: dict[str, Any]) -> dict[str, Any]:
+    if "list_services" in request:
+        return {"list_services_response": {"service": [{"name": name} for name in SERVICES]}}
+    if message := request.get("all_extension_numbers_of_type"):
+        name = POOL.FindMessageTypeByName(message).full_name
+        return {"all_extension_numbers_response": {"base_type_name": name}}
+    if symbol := request.get("file_containing_symbol"):
+        file = FILES[POOL.FindFileContainingSymbol(symbol).name]
+    else:
+        file = FILES[request["file_by_filename"]]
+    found = [one.SerializeToString() for one in (file, *(FILES[name] for name in file.dependency))]
+    return {"file_descriptor_response": {"file_descriptor_proto": found}}
