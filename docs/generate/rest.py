@@ -136,7 +136,8 @@ def _streams(streams: list[dict[str, Any]]) -> list[str]:
     details = []
     for stream in streams:
         role, text = _role(RULES[stream["action"]]), " ".join(stream["description"].split())
-        lines.append(f"| `{stream['path']}` | {role} | `{stream['action']}` | {text} |")
+        audit = f"`{stream['action']}`" if RULES[stream["action"]].changes else ""
+        lines.append(f"| `{stream['path']}` | {role} | {audit} | {text} |")
         details += [
             f"\n### Stream {stream['path']}\n",
             "| parameter | in | form | meaning |\n|---|---|---|---|",

@@ -17,6 +17,7 @@ from novacron.api.rest.router import PREFIX
 from novacron.api.websocket.remote import RemoteStream, told_of
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
+from novacron.http.websocket import cause_of
 from novacron.orchestration.hosts.forwarding import CALL, STREAM
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
@@ -100,7 +101,7 @@ class Answering:
         try:
             await self._judged(row.action, caller, _target(row, request), work)
         except Exception as exc:
-            problem = _problem(exc)
+            problem = _problem(cause_of(exc))
         await remote.finish(problem)
 
     # --- Whether, and what is recorded -----------------------------------------------------------

@@ -116,6 +116,12 @@ class UpgradeRequiredError(ApiError, InvalidError):
     code = "api.upgrade"
 
 
+class FeedFullError(ApiError, TransientError):
+    """As many clients follow the events as may."""
+
+    code = "api.feed_full"
+
+
 class GuestAwayError(ApiError, TransientError):
     """A machine's console, screen or port does not answer."""
 

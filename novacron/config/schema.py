@@ -247,7 +247,9 @@ class ApiSettings(Section):
         json_schema_extra=RELOADABLE,
     )
     request_timeout: Seconds = Field(30.0, description="Seconds a request may take.")
-    max_connections: int = Field(1000, ge=1, description="Connections at once.")
+    max_connections: int = Field(
+        2000, ge=1, description="Connections at once; three quarters of them may follow the events."
+    )
     shutdown_delay: Annotated[float, "seconds"] = Field(
         0.0,
         ge=0,

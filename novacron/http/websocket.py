@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from novacron.errors import NetworkError, NovaCronError, TransientError
+from novacron.errors import DeniedError, NetworkError, NovaCronError, TransientError
 from novacron.http.asgi import Scope, Send, find_header
 
 if TYPE_CHECKING:
@@ -35,8 +35,10 @@ SILENCE = 150.0
 for more does so at least every 120 s."""
 CLOSING = 1.0
 """Seconds for a client to agree to the end."""
+PATIENCE = 5.0
+"""Seconds that one message may wait for a client, where slow readers are cut off."""
 
-NORMAL, GOING_AWAY, FAILED = 1000, 1001, 1011
+NORMAL, GOING_AWAY, DENIED, FAILED, TRY_AGAIN = 1000, 1001, 1008, 1011, 1013
 LONGEST_REASON = 123
 """Bytes that a close frame has for it."""
 
@@ -45,6 +47,12 @@ class StreamLostError(NetworkError, TransientError):
     """The client is gone without a word."""
 
     code = "http.stream_lost"
+
+
+class SlowReaderError(NetworkError, TransientError):
+    """The client does not take what it is sent."""
+
+    code = "http.slow_reader"
 
 
 class WebSocket:
@@ -59,6 +67,10 @@ class WebSocket:
         self._nursery = nursery
         self._connection: WebSocketConnection | None = None
         self._torn = False
+        self._sent = 0
+        self._too_slow = False
+        self.patient = True
+        """Whether a slow reader is waited for, or cut off. Set it before :meth:`accept`."""
 
     @property
     def accepted(self) -> bool:
@@ -77,6 +89,8 @@ class WebSocket:
         self._connection = await request.accept()
         self._nursery.start_soon(self._keep_alive)
         self._nursery.start_soon(_watch, stream)
+        if not self.patient:
+            self._nursery.start_soon(self._cut_off_if_slow, stream)
 
     async def receive(self) -> bytes | str | None:
         """The next message; None once the client has closed.
@@ -96,10 +110,11 @@ class WebSocket:
         return message
 
     async def send(self, message: bytes | str) -> None:
-        """Returns once the client's host has room for more: whoever reads slowly is waited for.
+        """Returns once the client's host has room for more.
 
         Raises:
           StreamLostError: nobody is there any more.
+          SlowReaderError: that took too long; *message* was sent, and last words can follow.
         """
         from trio_websocket import ConnectionClosed
 
@@ -111,6 +126,14 @@ class WebSocket:
             raise _lost(exc) from exc
         # Not where it was cancelled: half a message may be on its way, and nothing can follow it.
         self._torn = torn
+        self._sent += 1
+        if self._too_slow:
+            self._too_slow = False
+            raise SlowReaderError(
+                "the client reads too slowly",
+                why=f"it took nothing for {PATIENCE:g} s",
+                remedy="open the stream again, after the last message that was read",
+            )
 
     async def tell(self, content: Mapping[str, Any]) -> None:
         """Send *content* as a text."""
@@ -121,6 +144,15 @@ class WebSocket:
             shown = reason.encode()[:LONGEST_REASON].decode(errors="ignore")
             with trio.move_on_after(CLOSING):
                 await self._connection.aclose(code, shown)
+
+    async def _cut_off_if_slow(self, stream: _HandedOver) -> None:
+        while True:
+            waiting = self._sent if self._torn else None
+            await trio.sleep(PATIENCE)
+            if waiting == self._sent:
+                self._too_slow = True
+                stream.make_room()
+                return
 
     async def _keep_alive(self) -> None:
         from trio_websocket import ConnectionClosed
@@ -161,8 +193,9 @@ async def converse(
             try:
                 await talk(websocket)
             except Exception as exc:
-                failure = _cause(exc)
-                code, reason = FAILED, _told(failure, scope["state"].get("request_id", ""))
+                failure = cause_of(exc)
+                code = _code(failure)
+                reason = _told(failure, scope["state"].get("request_id", ""))
         if stop.cancelled_caught:
             code, reason = GOING_AWAY, stopped
             if not websocket.accepted:
@@ -230,6 +263,15 @@ class _HandedOver(trio.abc.Stream):
         milliseconds: int = struct.unpack_from("=I", found, 8 + 12 * 4)[0]
         return milliseconds / 1000
 
+    def make_room(self) -> None:
+        """Have the kernel take the last words for a client that does not read: it finds them later."""
+        with suppress(OSError):
+            held = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+            if held < READ:
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, READ)
+            # Trio holds what is unsent to 16 KiB.
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, MESSAGE)
+
     def abort(self) -> None:
         self._socket.close()
 
@@ -249,12 +291,18 @@ def _lost(exc: Any) -> StreamLostError:
     )
 
 
-def _cause(exc: Exception) -> Exception:
+def cause_of(exc: Exception) -> Exception:
     """What went wrong, out of the groups that nurseries wrap it in."""
     while isinstance(exc, ExceptionGroup):
         known = exc.subgroup(NovaCronError)
         exc = (known or exc).exceptions[0]
     return exc
+
+
+def _code(failure: Exception) -> int:
+    if isinstance(failure, SlowReaderError):
+        return TRY_AGAIN
+    return DENIED if isinstance(failure, DeniedError) else FAILED
 
 
 def _told(failure: Exception, request_id: str) -> str:

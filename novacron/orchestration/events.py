@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any
 
 import trio
@@ -34,7 +35,6 @@ class Events:
     def __init__(self) -> None:
         self._kept: deque[Event] = deque(maxlen=KEPT)
         self._next = int(time.time() * 1000)
-        self._first = self._next
         self._changed = trio.Event()
 
     @property
@@ -49,28 +49,44 @@ class Events:
         self._changed = trio.Event()
 
     async def read(
-        self, after: int | None = None, wait: float = 0.0, kind: str | None = None
+        self,
+        after: int | None = None,
+        wait: float = 0.0,
+        kind: str | None = None,
+        name: str | None = None,
     ) -> JsonObject:
         """Events past the number *after*; None: only what is yet to come. Waits up to *wait* seconds
         for the first."""
         position = self._next - 1 if after is None else after
         with trio.move_on_after(wait):
-            while not (found := self._since(position, kind)):
+            while not self.since(position, kind, name):
                 await self._changed.wait()
-        found = self._since(position, kind)
-        oldest = self._kept[0].number if self._kept else self._next
         return {
-            "events": [event._asdict() for event in found],
+            "events": [event._asdict() for event in self.since(position, kind, name)],
             "next": self._next - 1,
-            "lost": position + 1 < (oldest if self._next - self._first > KEPT else self._first)
-            or position >= self._next,
+            "lost": self.lost(position),
         }
 
-    def _since(self, position: int, kind: str | None) -> list[Event]:
-        if not self._kept or self._kept[-1].number <= position:
-            return []
+    async def wait_past(self, position: int) -> None:
+        """Return once there is an event past the number *position*."""
+        while self._next - 1 <= position:
+            await self._changed.wait()
+
+    def lost(self, position: int) -> bool:
+        """Whether some that came after *position* are gone, or it is no number of this run."""
+        return not 0 <= self._next - 1 - position <= len(self._kept)
+
+    def since(self, position: int, kind: str | None, name: str | None) -> list[Event]:
+        """Those past *position*, oldest first.
+
+        Args:
+          kind: Only of these, with commas between.
+          name: Only about what has this name or id.
+        """
+        newest = islice(reversed(self._kept), max(0, self._next - 1 - position))
         return [
             event
-            for event in self._kept
-            if event.number > position and (kind is None or event.kind == kind)
-        ]
+            for event in newest
+            if (kind is None or event.kind in kind.split(","))
+            and (name is None or name.lower() in (event.name.lower(), event.subject))
+        ][::-1]

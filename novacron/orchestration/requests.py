@@ -391,14 +391,22 @@ class WatchTask(OfTask):
     version: int = Field(0, ge=0, description="The version that is known.")
 
 
-class ReadEvents(Request):
+class FollowEvents(Request):
     after: int | None = Field(
         None, ge=0, description="Number of the last event that is known. Null: from now on."
     )
-    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for one.")
-    kind: Literal["vm", "image", "task", "node"] | None = Field(
-        None, description="Only of this kind."
+    kind: str | None = Field(
+        None,
+        pattern=r"^(vm|image|task|node)(,(vm|image|task|node)){0,3}$",
+        description="Only of these kinds, with commas between: vm, image, task, node.",
     )
+    name: str | None = Field(
+        None, min_length=1, max_length=128, description="Only about what has this name or id."
+    )
+
+
+class ReadEvents(FollowEvents):
+    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for one.")
 
 
 class Cordon(Request):

@@ -299,10 +299,11 @@ async def test_a_call_that_waits_is_answered_when_the_node_stops(node: Node, pat
     assert answers[0].status_code == 200
 
 
-def test_every_stream_is_a_change_that_somebody_may_make() -> None:
+def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> None:
     for row in Streams(cast(Services, None)).rows():
-        assert RULES[row.action].changes
-        assert RULES[row.action].role is Role.OPERATOR
+        if row.name != "event.follow":
+            assert RULES[row.action].changes
+            assert RULES[row.action].role is Role.OPERATOR
         assert row.handler.__doc__
         assert row.handler.__annotations__["request"] == f"requests.{row.request}"
         in_path = {part[1:-1] for part in row.path.split("/") if part.startswith("{")}

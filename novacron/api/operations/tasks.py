@@ -34,7 +34,7 @@ class Tasks(Group):
         """What changed after a number: ask again with `next` as `after`. With `wait`, the answer is held
         until there is something. `lost` says that the node no longer has all that came since."""
         answer: JsonObject = await self._orchestration.events.read(
-            request.after, request.wait, request.kind
+            request.after, request.wait, request.kind, request.name
         )
         return answer
 

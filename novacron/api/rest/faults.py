@@ -20,6 +20,8 @@ _PATTERNS = {
     "letter or digit",
     r"^[A-Za-z0-9._-]+$": "a name or id has letters, digits, -, _ and dots",
     r"^(started|agent|tcp:[0-9]{1,5})$": "it is one of started, agent, tcp:PORT",
+    r"^(vm|image|task|node)(,(vm|image|task|node)){0,3}$": "it is one of vm, image, task, node, "
+    "or several with commas between",
     r"^https?://.+": "it begins with http:// or https://",
     "^[0-9a-f]{64}$": "it has 64 digits, 0 to 9 and a to f",
     "^[0-9a-fA-F]{64}$": "it has 64 digits, 0 to 9 and a to f",

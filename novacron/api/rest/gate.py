@@ -241,6 +241,7 @@ class Gate:
         if found is None or not (opens or found[0].uploads):
             return None
         row, in_path = found
+        call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
 
     def _route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:

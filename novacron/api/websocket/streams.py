@@ -1,4 +1,4 @@
-"""Streams of virtual machines and images, over WebSocket: the table of them, and what they do.
+"""Streams of virtual machines, images and events, over WebSocket: the table of them, and what they do.
 
 Binary messages are data. Text is JSON: ``{"end": true}`` where one side has sent all, ``{"task": …}`` and
 ``{"error": …}`` as answers.
@@ -11,13 +11,13 @@ import json
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 import trio
 
-from novacron.api.errors import GuestAwayError, StreamInvalidError
+from novacron.api.errors import GuestAwayError, StreamInvalidError, UnauthenticatedError
 from novacron.api.operations.operation import (
     Group,
     matched,
@@ -27,10 +27,11 @@ from novacron.api.operations.operation import (
 )
 from novacron.api.rest.problems import problem_of, status_of
 from novacron.api.websocket.consoles import Consoles
+from novacron.api.websocket.feed import Feed
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, problem_document, respond_json
-from novacron.http.websocket import MESSAGE, StoppingError, WebSocket, converse, fault_of
+from novacron.http.websocket import MESSAGE, StoppingError, WebSocket, cause_of, converse, fault_of
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 
 STOPPED = "the node stops; open the stream again once it is back"
 
+RECHECK = 5.0
+"""Seconds between two looks at whether the token of an open stream is still good."""
 
 END = '{"end": true}'
 
@@ -51,7 +54,7 @@ Handler = Callable[["Caller", Any, Any], Awaitable[None]]
 
 
 class StreamRow(Record):
-    """One stream. Its action changes something, and so is on record when it begins and when it ends."""
+    """One stream. If its action changes something, it is on record when it begins and when it ends."""
 
     name: str
     action: str
@@ -60,6 +63,8 @@ class StreamRow(Record):
     request: str
     uploads: bool = False
     """Whether the same can be sent as the body of a ``PUT``, which is four times as fast."""
+    resumable: bool = False
+    """Whether a client can come back for the rest: one that reads slowly is cut off."""
 
     def request_record(self) -> type[BaseModel]:
         return request_record(self.request)
@@ -84,6 +89,16 @@ class Streams(Group):
     def __init__(self, services: Services) -> None:
         super().__init__(services)
         self._consoles = Consoles()
+
+    @cached_property
+    def _feed(self) -> Feed:
+        return Feed(self._services.configuration.settings.api.max_connections)
+
+    async def events(
+        self, caller: Caller, request: requests.FollowEvents, stream: WebSocket
+    ) -> None:
+        """What changes, one text for each event; `{"lost": true}` where the node no longer has some."""
+        await self._feed.serve(self._orchestration.events, request, stream)
 
     async def console(
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
@@ -163,6 +178,7 @@ class Streams(Group):
         row = StreamRow
         one = "/vms/{vm}"
         return (
+            row("event.follow", "vm.read", "/events", self.events, "FollowEvents", resumable=True),
             row("vm.console", "vm.console", one + "/console", self.console, "OpenConsole"),
             row("vm.screen", "vm.console", one + "/screen", self.screen, "OfVm"),
             row("vm.port", "vm.connect", one + "/port/{port}", self.port, "OpenPort"),
@@ -221,10 +237,15 @@ class Streams(Group):
             return
 
         async def talk(stream: WebSocket) -> None:
+            stream.patient = not row.resumable
             try:
-                await work(stream)
-            except NovaCronError as exc:
-                await _tell(stream, exc)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(_end_with_token, scope["state"]["authenticate"])
+                    await work(stream)
+                    nursery.cancel_scope.cancel()
+            except Exception as exc:
+                if isinstance(cause := cause_of(exc), NovaCronError):
+                    await _tell(stream, cause)
                 raise
 
         async def opening(message: Any) -> None:
@@ -270,6 +291,18 @@ class Upload:
 
     async def tell(self, content: Mapping[str, Any]) -> None:
         await respond_json(self._send, 202, content)
+
+
+async def _end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
+    """Raises UnauthenticatedError once the caller's token has expired or was revoked."""
+    while True:
+        await trio.sleep(RECHECK)
+        try:
+            await authenticate()
+        except UnauthenticatedError:
+            raise
+        except NovaCronError:
+            continue  # The database of the cluster's tokens is away: no reason to end a console.
 
 
 async def _tell(stream: WebSocket, error: NovaCronError) -> None:
