@@ -89,7 +89,7 @@ async def test_a_slow_reader_is_cut_off_with_the_reason_and_resumes(
     async with opened(node, "/events") as stream:
         for _ in range(count):
             events.publish("vm", "1", "web", why="x" * 8000)
-        while feed._followers.value():
+        while feed._followers.values[()]:
             await trio.sleep(0.2)
         (*found, last), code = await rest_of(stream)
     assert (code, last["error"]["code"]) == (1013, "http.slow_reader")
