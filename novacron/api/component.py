@@ -50,6 +50,9 @@ if TYPE_CHECKING:
 LOOK_AGAIN = 1.0
 """Seconds between two looks at whether there are records of machines."""
 
+STREAMS = 100
+"""Calls at once on one connection of HTTP/2."""
+
 PROBE_TIMEOUT = 0.5
 """Seconds for the deep check's connection to ourselves; half of what the check may take."""
 
@@ -132,7 +135,7 @@ class Api(ReloadableComponent, ObservableComponent):
         if self._services.orchestration is not None:
             nursery.start_soon(self._answer_others, gate)
         front = self._front = Front(self._node, gate)
-        limits = Limits(max_connections=settings.max_connections)
+        limits = Limits(max_connections=settings.max_connections, max_streams=STREAMS)
         self._server = HttpServer("api", front, limits, tls)
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)

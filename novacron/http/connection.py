@@ -2,8 +2,7 @@
 
 Only :mod:`novacron.http.server` imports this file, and late: h11 costs 8 ms.
 
-HTTP/1.1 only: an API with a handful of clients gains nothing from multiplexing, and would have to
-bound streams, header tables and resets (CVE-2023-44487) besides connections.
+A client that opens with the preface of HTTP/2 is handed to :mod:`novacron.http.http2`.
 """
 
 from __future__ import annotations
@@ -11,6 +10,8 @@ from __future__ import annotations
 import json
 import logging
 import time
+from importlib import import_module
+from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET, TCP_KEEPIDLE, TCP_KEEPINTVL
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
@@ -25,11 +26,14 @@ if TYPE_CHECKING:
     import ssl
 
     from novacron.http.asgi import AsgiApp
+    from novacron.http.http2 import Http2Connection
     from novacron.http.server import Limits
 
 READ = 64 * 1024
 CLOSING = 1.0
 """Seconds to take leave of a client by TLS."""
+KEEPALIVE = 20
+"""Seconds between the kernel's probes of a quiet client of HTTP/2, whose streams may last for days."""
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
@@ -76,6 +80,7 @@ class Connection:
         self._asked_for_head = False
         self._gone = False
         self._handed_over = False
+        self._http2: Http2Connection | None = None
         self._fault: h11.RemoteProtocolError | None = None
         self.established = tls is None
         """Past the TLS handshake; before, there is no request that a stop could wait for."""
@@ -91,6 +96,9 @@ class Connection:
             if self._tls and not await self._shake_hands(state):
                 return
             while request := await self._next_request():
+                if request.method == b"PRI" and request.http_version == b"2.0" and self._shared.limits.max_streams:
+                    await self._speak_http2({**ends, "state": state})
+                    return
                 if not await self._answer(request, {**ends, "state": dict(state)}):
                     return
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
@@ -103,6 +111,8 @@ class Connection:
         """Close at once if no request is under way, else after the answer."""
         if self._idle is not None:
             self._idle.cancel()
+        elif self._http2 is not None:
+            self._http2.stop()
         elif not self.established:
             self.abort()
 
@@ -118,6 +128,20 @@ class Connection:
         self._handed_over = True
         read, _ = self._http.trailing_data
         return read, self._stream, self._socket.socket
+
+    async def _speak_http2(self, scope: dict[str, Any]) -> None:
+        """h11 has read the first half of the preface as a request."""
+        await trio.to_thread.run_sync(import_module, "novacron.http.http2")
+        from novacron.http.http2 import PREFACE, Http2Connection
+
+        if self._shared.stopping.begun:
+            return
+        self._socket.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
+        for option in (TCP_KEEPIDLE, TCP_KEEPINTVL):
+            self._socket.setsockopt(IPPROTO_TCP, option, KEEPALIVE)
+        scope["scheme"] = "https" if self._tls else "http"
+        self._http2 = Http2Connection(self._app, self._shared, self._stream, scope)
+        await self._http2.run(PREFACE.partition(b"SM")[0] + self._http.trailing_data[0])
 
     # --- Requests -------------------------------------------------------------------------------
 

@@ -21,7 +21,7 @@ from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 from hyperframe.frame import GoAwayFrame
 
-from novacron.errors import LimitError, NetworkError
+from novacron.http.websocket import SlowReaderError
 from novacron.rates import Buckets
 
 if TYPE_CHECKING:
@@ -43,12 +43,6 @@ IDLE = 300.0
 """Seconds that a connection which has had a request is kept without one."""
 PARTING = 1.0
 """Seconds for a client to take the last frames and close."""
-
-
-class SlowReaderError(NetworkError, LimitError):
-    """The client takes nothing of an answer."""
-
-    code = "http.slow_reader"
 
 
 class _Stream:

@@ -65,10 +65,12 @@ class Limits(Record):
     """For the client to take what one write hands it."""
     max_head_bytes: int = 16 * 1024
     """Request line and headers: twice what nginx and Apache take by default."""
+    max_streams: int = 0
+    """Requests at once on a connection of HTTP/2; 0: the listener speaks none."""
 
 
 class HttpServer:
-    """An HTTP/1.1 server for one listener.
+    """An HTTP server for one listener.
 
     ``app`` may be exchanged at any time: a request is answered by the one that is there when its
     head is complete.
@@ -196,11 +198,12 @@ class HttpServer:
         _requests.inc(
             self.name, method if method in _METHODS else "other", str(status) if status else "none"
         )
-        if status != SWITCHED:
+        if status != SWITCHED and not scope["state"].get("lasts"):
             # A stream lasts as long as somebody looks.
             _seconds.observe(seconds, self.name)
         # Reads are the polling of probes and dashboards: at info they would bury the changes.
-        level = logging.DEBUG if method in _SAFE_METHODS else logging.INFO
+        reads = method in _SAFE_METHODS or scope["state"].get("reads")
+        level = logging.DEBUG if reads else logging.INFO
         if access_log.isEnabledFor(level):
             client = scope.get("client")
             access_log.log(

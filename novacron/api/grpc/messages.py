@@ -15,11 +15,9 @@ from typing import Any
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
+from novacron.api.grpc.methods import OTHERS, WRAPPED
+
 DESCRIPTORS = Path(__file__).with_name("descriptors.binpb")
-OTHERS = "other_fields"
-"""Of a record that may have more fields than it declares: holds these."""
-WRAPPED = "values"
-"""The one field of a message around a list or a map, where "empty" and "not given" differ."""
 
 FILES = {
     file.name: file

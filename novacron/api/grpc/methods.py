@@ -1,4 +1,4 @@
-"""Which method of the service stands for which row."""
+"""Which method of the service stands for which row, and the names that the node and the .proto file share."""
 
 from __future__ import annotations
 
@@ -12,6 +12,10 @@ from novacron.record import Record
 
 PACKAGE = "novacron.v1"
 SERVICE = f"{PACKAGE}.NovaCron"
+OTHERS = "other_fields"
+"""Of a record that may have more fields than it declares: holds these."""
+WRAPPED = "values"
+"""The one field of a message around a list or a map, where "empty" and "not given" differ."""
 
 Kind = Literal["unary", "watch", "upload", "download", "duplex"]
 
@@ -41,7 +45,7 @@ def methods(operations: Iterable[Operation], streams: Iterable[StreamRow]) -> It
         if operation.name in WATCHES:
             yield Method(WATCHES[operation.name], "watch", operation)
     for row in streams:
-        if row.path == "/events":
+        if row.name == "event.follow":
             continue  # EventWatch has it, with messages of a type.
         kind: Kind = "upload" if row.uploads else "download" if row.name in DOWNLOADS else "duplex"
         yield Method(camel_case(row.name), kind, row)

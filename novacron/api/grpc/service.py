@@ -19,7 +19,7 @@ from novacron.api.rest.call import Call, Disconnected
 from novacron.api.rest.problems import status_of
 from novacron.api.rest.reading import read_fields
 from novacron.api.rest.router import PREFIX
-from novacron.api.websocket.streams import END, STOPPED
+from novacron.api.websocket.streams import END, STOPPED, end_with_token
 from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header
 from novacron.http.websocket import MOST, StoppingError, cause_of
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from novacron.api.rest.gate import Gate
 
 WAIT = 20.0
-"""Seconds that a watch waits for news before it looks whether its caller's token still holds."""
+"""Seconds that a watch waits for news before it asks again."""
 
 
 class Grpc:
@@ -81,10 +81,9 @@ class _Rpc:
         self._fields: dict[str, Any] = {}
         self._node = ""
 
-    def route(self, call: Call) -> tuple[str, str, AsgiApp]:
+    def route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
         self._call = call
         self._exchange.request_id = call.id
-        path = call.scope["path"]
         if self._method is None and not self._reflects:
             raise RouteNotFoundError(
                 f"there is no method {path[:200]}", remedy="reflection lists those of this node"
@@ -114,8 +113,11 @@ class _Rpc:
                 await self._once(self._method, scope["state"])
             else:
                 with self._exchange.wanted, scope["state"]["stopping"].interrupts() as stop:
-                    await self._stream(scope["state"])
-                    self._exchange.code = Code.OK
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(end_with_token, scope["state"]["authenticate"])
+                        await self._stream(scope["state"])
+                        self._exchange.code = Code.OK
+                        nursery.cancel_scope.cancel()
                 if stop.cancelled_caught:
                     raise StoppingError(STOPPED)
         except Exception as exc:
@@ -164,12 +166,9 @@ class _Rpc:
         """Answer at once, and again whenever there is news. Nothing is queued: a slow client is
         behind in the feed that all share."""
         state["deadline"].deadline = math.inf
-        first, checked = True, trio.current_time()
+        first = True
         while True:
             answer: Any = await self._gate.router.perform(operation, request, self._node, state)
-            if trio.current_time() - checked >= WAIT:
-                await self._gate.authenticate(self._call)
-                checked = trio.current_time()
             if "events" in answer:
                 news, known = answer["events"] or answer["lost"], {"after": answer["next"]}
                 last = False

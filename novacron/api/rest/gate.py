@@ -85,8 +85,8 @@ class Gate:
         self._cluster_tokens = services.cluster_tokens
         self._security = services.security
         self._buckets = buckets
-        self._max_request_bytes = max_request_bytes
-        self._request_timeout = request_timeout
+        self.max_request_bytes = max_request_bytes
+        self.request_timeout = request_timeout
 
     @cached_property
     def streams(self) -> Streams:
@@ -98,7 +98,7 @@ class Gate:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         call = Call(scope, send)
         try:
-            with trio.move_on_after(self._request_timeout) as deadline:
+            with trio.move_on_after(self.request_timeout) as deadline:
                 # Calls that are meant to take long put it off.
                 call.scope["state"]["deadline"] = deadline
                 await self._pass(call, receive)
@@ -130,7 +130,9 @@ class Gate:
         node, path = directed(PREFIX, call.scope["path"])
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)
-        template, action, app = stream or self._route(call, path)
+        # A call by gRPC brings what finds its route.
+        route = call.scope["state"].get("route", self._route)
+        template, action, app = stream or route(call, path)
         decision = decide(call.principal, action)
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
@@ -151,6 +153,7 @@ class Gate:
             receive = replay(await self._read_body(call, receive), receive)
         call.caller = Caller(call.principal, private=call.scope["scheme"] == "https")
         call.scope["state"]["caller"] = call.caller
+        call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         if RULES[action].changes:
             await self._change(call, action, app, receive)
         else:
@@ -241,7 +244,6 @@ class Gate:
         if found is None or not (opens or found[0].uploads):
             return None
         row, in_path = found
-        call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
 
     def _route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
@@ -305,7 +307,7 @@ class Gate:
 
     async def _read_body(self, call: Call, receive: Receive) -> bytes:
         """The whole body, refused while it is read once it is above the limit."""
-        limit = self._max_request_bytes
+        limit = self.max_request_bytes
         length = find_header(call.scope["headers"], b"content-length")
         # h11 has checked that it is a number.
         if length is not None and int(length) > limit:
@@ -328,7 +330,7 @@ class Gate:
         call.reading = True
 
         async def received() -> Message:
-            with trio.move_on_after(self._request_timeout) as late:
+            with trio.move_on_after(self.request_timeout) as late:
                 message = await receive()
                 call.reading = message["type"] == "http.request" and message.get("more_body", False)
             if late.cancelled_caught:
@@ -340,14 +342,14 @@ class Gate:
     def _too_large(self) -> BodyTooLargeError:
         return BodyTooLargeError(
             "the request is too large",
-            why=f"a body may have {self._max_request_bytes} bytes",
+            why=f"a body may have {self.max_request_bytes} bytes",
             key="api.max_request_bytes",
         )
 
     # --- When it fails --------------------------------------------------------------------------
 
     def _late(self, call: Call) -> NovaCronError:
-        why = f"a call may take {self._request_timeout:g} s"
+        why = f"a call may take {self.request_timeout:g} s"
         if call.reading:
             return SlowBodyError("the request's body did not arrive in time", why=why)
         return DeadlineError("the call took too long", why=why, key="api.request_timeout")

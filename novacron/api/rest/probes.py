@@ -6,18 +6,28 @@ names of components are for those who may ask for them.
 
 from __future__ import annotations
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+import trio
+
 from novacron.component import NodeState, NodeView
-from novacron.http.asgi import AsgiApp, Receive, Scope, Send, respond_json, respond_problem
+from novacron.http.asgi import AsgiApp, Receive, Scope, Send, find_header, respond_json, respond_problem
+
+if TYPE_CHECKING:
+    from novacron.api.rest.gate import Gate
 
 PROBES = ("/livez", "/readyz", "/startupz")
+GRPC = (b"application/grpc", b"application/grpc+proto")
 
 
 class Front:
     """Answers the probes itself and hands everything else to *inner*."""
 
-    def __init__(self, node: NodeView, inner: AsgiApp) -> None:
+    def __init__(self, node: NodeView, inner: Gate) -> None:
         self._node = node
         self._inner = inner
+        self._grpc: AsgiApp | None = None
         self.draining = False
         """Set when the API stops accepting: not ready, whatever the node says."""
 
@@ -26,8 +36,16 @@ class Front:
             return
         if scope["path"] in PROBES:
             await self._probe(scope, send)
+        elif scope.get("http_version") == "2" and find_header(scope["headers"], b"content-type") in GRPC:
+            await (self._grpc or await self._load_grpc())(scope, receive, send)
         else:
             await self._inner(scope, receive, send)
+
+    async def _load_grpc(self) -> AsgiApp:
+        """With the first call, and in a thread: no boot needs Protocol Buffers."""
+        service = await trio.to_thread.run_sync(import_module, "novacron.api.grpc.service")
+        self._grpc = self._grpc or service.Grpc(self._inner, self.verdict)
+        return self._grpc
 
     async def _probe(self, scope: Scope, send: Send) -> None:
         if scope["method"] not in ("GET", "HEAD"):

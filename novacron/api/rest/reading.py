@@ -74,6 +74,19 @@ def read_query(
     return _made(record, lambda record: record.model_validate_strings(given), faults, path, "query")
 
 
+def read_fields(record: type[BaseModel], fields: Mapping[str, Any]) -> BaseModel:
+    """A *record* whose fields came in one message.
+
+    Raises:
+      InvalidRequestError: as :func:`read`.
+    """
+    try:
+        text = json.dumps(fields, allow_nan=False)
+    except ValueError:
+        raise InvalidRequestError([("message", "a number in it is not finite")]) from None
+    return _made(record, lambda record: record.model_validate_json(text), [], {}, "message")
+
+
 def _made(
     record: type[BaseModel],
     make: Callable[[type[BaseModel]], BaseModel],

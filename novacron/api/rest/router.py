@@ -85,28 +85,13 @@ class Router:
         from novacron.api.rest.reading import read
 
         state = scope["state"]
-        caller: Caller = state["caller"]
         try:
             query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
             # The gate has read it, in one piece.
             body: bytes = (await receive())["body"]
             in_path, node = named_node(in_path, state.get("node", ""))
-            if node and not operation.orchestrated:
-                raise RouteNotFoundError(
-                    f"{operation.name} is not passed on to other nodes",
-                    remedy="ask that node itself, with its own token",
-                )
             request = read(operation, in_path, query, body)
-            handler = operation.handler
-            if operation.orchestrated:
-                await opened(self._services)
-                handler = await self._placed(operation, caller, request, node)
-            if operation.lasts:
-                state["deadline"].deadline += getattr(request, operation.lasts)
-            if operation.lasts == "wait" and "stopping" in state:
-                content = await _unless_stopping(handler, caller, request, state["stopping"])
-            else:
-                content = await handler(caller, request)
+            content = await self.perform(operation, request, node, state)
         except NovaCronError as exc:
             if status_of(exc) == 500:
                 raise
@@ -123,6 +108,26 @@ class Router:
             return
         text = json.dumps(content, allow_nan=False, separators=(",", ":"))
         await respond(send, operation.status, text.encode(), b"application/json")
+
+    async def perform(
+        self, operation: Operation, request: Any, node: str, state: dict[str, Any]
+    ) -> JsonObject:
+        """The answer to a call that the gate has let through, from this node or the one it is about."""
+        caller: Caller = state["caller"]
+        if node and not operation.orchestrated:
+            raise RouteNotFoundError(
+                f"{operation.name} is not passed on to other nodes",
+                remedy="ask that node itself, with its own token",
+            )
+        handler = operation.handler
+        if operation.orchestrated:
+            await opened(self._services)
+            handler = await self._placed(operation, caller, request, node)
+        if operation.lasts:
+            state["deadline"].deadline += getattr(request, operation.lasts)
+        if operation.lasts == "wait" and "stopping" in state:
+            return await _unless_stopping(handler, caller, request, state["stopping"])
+        return await handler(caller, request)
 
     async def _placed(
         self, operation: Operation, caller: Caller, request: Any, node: str

@@ -215,20 +215,7 @@ class Streams(Group):
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         in_path, node = named_node(in_path, scope["state"].get("node", ""))
         request = read_query(row.request_record(), in_path, query)
-        await opened(self._services)
-        caller: Caller = scope["state"]["caller"]
-        forwarder = self._orchestration.forwarder
-        owner = await forwarder.owner(request, caller.principal, node)
-
-        async def work(stream: WebSocket | Upload) -> None:
-            if owner is None:
-                await self.run(row, caller, request, stream)
-                return
-            from novacron.api.websocket.remote import relay
-
-            async with await forwarder.open(owner, row.name, request, caller.principal) as remote:
-                await relay(stream, remote)
-
+        work = await self.placed(row, scope["state"]["caller"], request, node)
         if uploaded:
             with scope["state"]["stopping"].interrupts() as stop:
                 await work(Upload(scope, receive, send))
@@ -240,7 +227,7 @@ class Streams(Group):
             stream.patient = not row.resumable
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_end_with_token, scope["state"]["authenticate"])
+                    nursery.start_soon(end_with_token, scope["state"]["authenticate"])
                     await work(stream)
                     nursery.cancel_scope.cancel()
             except Exception as exc:
@@ -254,6 +241,25 @@ class Streams(Group):
             await send(message)
 
         await converse(scope, opening, talk, STOPPED)
+
+    async def placed(
+        self, row: StreamRow, caller: Caller, request: BaseModel, node: str
+    ) -> Callable[[Any], Awaitable[None]]:
+        """What serves a stream: the row's own handler, or that of the node which it is about."""
+        await opened(self._services)
+        forwarder = self._orchestration.forwarder
+        owner = await forwarder.owner(request, caller.principal, node)
+
+        async def work(stream: WebSocket | Upload) -> None:
+            if owner is None:
+                await self.run(row, caller, request, stream)
+                return
+            from novacron.api.websocket.remote import relay
+
+            async with await forwarder.open(owner, row.name, request, caller.principal) as remote:
+                await relay(stream, remote)
+
+        return work
 
     async def run(self, row: StreamRow, caller: Caller, request: Any, stream: Any) -> None:
         """Do what *row* says with a stream of this node's machines."""
@@ -293,7 +299,7 @@ class Upload:
         await respond_json(self._send, 202, content)
 
 
-async def _end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
+async def end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
     """Raises UnauthenticatedError once the caller's token has expired or was revoked."""
     while True:
         await trio.sleep(RECHECK)

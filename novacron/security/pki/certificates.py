@@ -424,7 +424,8 @@ class Certificates:
             )
             context.verify_mode = ssl.CERT_OPTIONAL if kind == "api" else ssl.CERT_REQUIRED
             if kind == "api":
-                context.set_alpn_protocols(["http/1.1"])
+                # In this order: who offers both, as browsers do, stays with HTTP/1.1.
+                context.set_alpn_protocols(["http/1.1", "h2"])
             _load(context, self.material)
             self._contexts[kind] = context
         return context

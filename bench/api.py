@@ -1,0 +1,143 @@
+"""REST, gRPC, events and the web page of a real node, beside the bare libraries."""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import json
+import shutil
+import subprocess
+import tempfile
+import time
+from contextlib import closing
+from importlib import import_module
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from bench import plotting
+from bench.harness import ROOT, BenchError, child_environment, interleaved, percentile, python, say
+from bench.node import Boot, cpu_seconds
+from bench.rest_load import admin_token
+
+PARTS = ("rest", "grpc", "events", "page")
+PATHS = {"rest": "/api/v1/version", "grpc": "/novacron.v1.NovaCron/Version"}
+"""Its handler does next to nothing: what is measured is the way there and back."""
+AT_ONCE = 16
+_UNLIMITED = ("--set", "api.rate_limit=1000000", "--set", "api.rate_burst=1000000")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="these parts")
+    parser.add_argument("--rounds", type=int, default=7, help="of REST and gRPC (7)")
+    parser.add_argument("--calls", type=int, default=3000, help="in each round (3000)")
+
+
+def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if args.rounds < 1 or args.calls < AT_ONCE:
+        raise BenchError(f"it takes at least 1 round of {AT_ONCE} calls")
+    result = {}
+    for part in args.only:
+        say(f"{part}\n")
+        if part in PATHS:
+            result[part] = _measure_calls(part, args.rounds, args.calls)
+        else:
+            result[part] = getattr(import_module(f"bench.api_{part}"), f"measure_{part}")()
+    return result
+
+
+class _Load:
+    """Rounds of h2load against one server. *size*: bytes of the right answer."""
+
+    def __init__(self, arguments: list[str], pid: int, calls: int, size: int) -> None:
+        self._command = ["h2load", f"-n{calls}", *arguments]
+        self._pid, self._calls, self._size = pid, calls, size
+        self.rounds: list[dict[str, float]] = []
+
+    def run(self) -> None:
+        with tempfile.NamedTemporaryFile("r") as log:
+            before, began = cpu_seconds(self._pid), time.monotonic()
+            command = [*self._command, f"--log-file={log.name}"]
+            ran = subprocess.run(command, capture_output=True, text=True, timeout=600)
+            cpu, took = cpu_seconds(self._pid) - before, time.monotonic() - began
+            delays = [int(line.split()[2]) / 1000 for line in log]
+        # A refusal by gRPC has the status 200 too, but no message.
+        if f"({self._calls * self._size}) data" not in ran.stdout:
+            raise BenchError(f"not every call was answered:\n{ran.stdout}{ran.stderr}")
+        self.rounds.append(
+            {
+                "calls_per_second": self._calls / took,
+                "p50_ms": percentile(delays, 0.5),
+                "p99_ms": percentile(delays, 0.99),
+                "cpu_us_per_call": 1e6 * cpu / self._calls,
+            }
+        )
+
+    def figures(self) -> dict[str, float]:
+        warm_up, *counted = self.rounds
+        return {key: round(median(one[key] for one in counted), 1) for key in warm_up}
+
+
+def _measure_calls(face: str, rounds: int, calls: int) -> dict[str, Any]:
+    from bench.api_bare import framed
+
+    if shutil.which("h2load") is None:
+        raise BenchError("h2load is missing: apt install nghttp2-client")
+    with tempfile.TemporaryDirectory() as work, Boot(Path(work, "data"), *_UNLIMITED) as node:
+        bearer = f"Bearer {admin_token(node.data_dir)}"
+        with closing(http.client.HTTPConnection(node.address("rest"))) as connection:
+            connection.request("GET", PATHS["rest"], headers={"authorization": bearer})
+            said = connection.getresponse()
+            body = said.read()
+        content = json.loads(body)
+        options = ["--h1", f"-c{AT_ONCE}"]
+        if face == "grpc":
+            body = framed(content)
+            Path(work, "request").write_bytes(bytes(5))
+            options = [f"-m{AT_ONCE}", f"-d{work}/request", "-Hcontent-type: application/grpc"]
+
+        def load(address: str, pid: int) -> _Load:
+            arguments = [*options, f"-Hauthorization: {bearer}", f"http://{address}{PATHS[face]}"]
+            return _Load(arguments, pid, calls, len(body))
+
+        answer = json.dumps({"headers": said.getheaders(), "content": content})
+        command = python("-m", "bench.api_bare", face, answer)
+        with subprocess.Popen(
+            command, cwd=ROOT, env=child_environment(), stdout=subprocess.PIPE, text=True
+        ) as server:
+            try:
+                assert server.stdout is not None
+                peer = load(server.stdout.readline().strip(), server.pid)
+                own = load(node.address("rest"), node.process.pid)
+                interleaved([own.run, peer.run], rounds, warm_up=1)
+            finally:
+                server.kill()
+        node.stop()
+    ours, bare = own.figures(), peer.figures()
+    return {
+        "ratio_to_bare": round(ours["calls_per_second"] / bare["calls_per_second"], 2),
+        "cpu_ratio_to_bare": round(bare["cpu_us_per_call"] / ours["cpu_us_per_call"], 2),
+        **ours,
+        "bare": bare,
+    }
+
+
+def as_text(result: dict[str, Any]) -> str:
+    lines = []
+    for part in (part for part in PARTS if part in result):
+        bare = result[part].get("bare", {})
+        lines.append(f"{part:24}{'node':>12}{'bare' if bare else '':>12}")
+        lines += [
+            f"  {key:22}{value!s:>12}{bare.get(key, ''):>12}"
+            for key, value in result[part].items()
+            if key != "bare"
+        ]
+    return "\n".join(line.rstrip() for line in lines)
+
+
+def plot(result: dict[str, Any], path: Path) -> None:
+    parts = [part for part in PARTS if "ratio_to_bare" in result.get(part, {})]
+    figure, axes = plotting.subplots(1, 1, width=7, height=3)
+    axes.barh(parts, [result[part]["ratio_to_bare"] for part in parts])
+    axes.set_xlabel("share of the bare library's rate")
+    plotting.save(figure, path, result["environment"])

@@ -1,0 +1,28 @@
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from bench import __main__ as entry
+from bench import api
+
+BRIEF = ["api", "--rounds", "1", "--calls", "32", "--only"]
+
+
+def test_rest_and_grpc_are_measured_beside_their_libraries(tmp_path: Path) -> None:
+    saved = tmp_path / "api.json"
+    assert entry.main([*BRIEF, "rest", "grpc", "--save", str(saved)]) == 0
+    for face in ("rest", "grpc"):
+        figures = json.loads(saved.read_text())[face]
+        assert {"ratio_to_bare", "p99_ms"} <= figures.keys()
+        assert figures["bare"]["calls_per_second"] > 0
+
+
+def test_refusals_are_not_counted_as_answers(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(api.PATHS, "grpc", "/novacron.v1.NovaCron/Nothing")
+    assert entry.main([*BRIEF, "grpc"]) == 1
+    assert "not every call was answered" in capsys.readouterr().err

@@ -1,0 +1,37 @@
+"""The programs of the guide, as they stand there, against a real node."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from bench.harness import child_environment
+from bench.node import Boot
+from bench.rest_load import Client, admin_token
+
+
+def test_the_program_of_the_guide_works_by_rest_grpc_and_websocket(
+    repository: Path, tmp_path: Path
+) -> None:
+    page = (repository / "docs/guide/programs.md").read_text()
+    [preparation] = re.findall(r"```sh\n(.*?)```", page, re.S)
+    programs = re.findall(r"```python\n(.*?)```", page, re.S)
+    names = ["rest", "grpc", "websocket"]
+    with Boot(tmp_path / "data") as node:
+        address, token = node.address("rest"), admin_token(node.data_dir)
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        variables = child_environment(NODE=address, TOKEN=token, PATH=path, no_proxy="127.0.0.1")
+
+        def run(*command: str) -> str:
+            return subprocess.check_output(command, cwd=tmp_path, env=variables, text=True)
+
+        run("sh", "-ec", preparation)
+        for name, program in zip(names, programs, strict=True):
+            (tmp_path / "create.py").write_text(program)
+            assert run("python", "create.py", name).endswith("done\n")
+        machines = Client(address, token).call("GET", "/api/v1/vms").document["vms"]
+        assert {machine["name"] for machine in machines} == set(names)
+        node.stop()
