@@ -58,6 +58,7 @@ COMMANDS = {
     "rebalance": "rebalance",
     "help": "help",
     "completion": "completion",
+    "proto": "proto",
 }
 """Command to the module of this package whose ``register(subparsers)`` adds it."""
 
