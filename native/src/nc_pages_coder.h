@@ -21,6 +21,22 @@ struct batch {
     bool hurried;  /* the wire waited even for what was not coded when this one was begun */
 };
 
+/* Bytes a second. */
+struct wire_rates {
+    double recent;
+    double most;   /* that it took when it was full; 0: it never was */
+    double before; /* what the last, more thorough codec reached, in bytes of this one; or 0 */
+};
+
+/* What became of CODEC_LOOK batches. */
+struct codec_look {
+    unsigned int queued; /* found the wire busy */
+    unsigned int coders;
+    double coding; /* coders at work, on average */
+    double rate;   /* bytes a second on the wire */
+    double growth; /* of the bytes, with the next quicker codec */
+};
+
 /* Batches on their way to the wire. Threads of its own code them, each whole ones, and write them
  * in order, so that QEMU is listened to meanwhile. */
 struct outbox {
@@ -41,11 +57,14 @@ struct outbox {
     struct nc_err err;
     size_t rung; /* of the codecs */
     bool hurried;
-    uint64_t looked;     /* batches that were sent when the codec was looked at */
-    uint64_t looked_ns;  /* and when that was */
-    unsigned int queued; /* batches since then that found the wire busy */
-    uint64_t coding_ns;  /* since then, with what coders waited for a processor */
-    uint64_t free_ns;    /* when the limit lets the next byte go */
+    uint64_t looked;      /* batches that were sent when the codec was looked at */
+    uint64_t looked_ns;   /* and when that was */
+    unsigned int queued;  /* batches since then that found the wire busy */
+    uint64_t coding_ns;   /* since then, with what coders waited for a processor */
+    uint64_t free_ns;     /* when the limit lets the next byte go */
+    uint64_t plain_bytes; /* since the codec was looked at */
+    uint64_t coded_bytes;
+    struct wire_rates wire;
 };
 
 struct coder {
@@ -73,9 +92,8 @@ struct coder {
 /* Batches after which the codec is looked at. */
 #define CODEC_LOOK 8
 
-/* 1: a more thorough codec, -1: a quicker one, 0: the same. Of the last CODEC_LOOK batches `queued`
- * found the wire busy; `coding` of the `coders` were at work on average. */
-int nc_pages_codec_step(unsigned int queued, double coding, unsigned int coders);
+/* 1: a more thorough codec; -1: a quicker one. Learns the rates of the wire. */
+int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *look);
 
 int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_pages_counts *counts,
                          struct nc_err *err);

@@ -7,6 +7,11 @@
 
 /* Of CODEC_LOOK batches. Coders that end together queue behind each other on any wire. */
 #define FEW_QUEUED 5
+/* Bytes of a codec to those of the next more thorough one. */
+#define GROWTH 1.2
+/* The least speed-up that is worth more bytes. */
+#define GAIN 1.25
+#define DOUBT 1.02
 /* Sent at once where there is a limit. */
 #define PIECE ((size_t)1 << 16)
 
@@ -21,36 +26,60 @@ static const struct rung {
 #define FIRST_RUNG 3
 #define RUNGS (sizeof ladder / sizeof *ladder)
 
-int nc_pages_codec_step(unsigned int queued, double coding, unsigned int coders)
+int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *look)
 {
-    /* The next codec takes up to twice the time. */
-    if (queued == CODEC_LOOK && coding < coders / 3.0)
+    bool full = look->queued >= CODEC_LOOK - 1;
+
+    wire->recent = wire->recent > 0 ? (wire->recent + look->rate) / 2 : look->rate;
+    if (full) {
+        wire->most = wire->most > 0 ? (wire->most + look->rate) / 2 : look->rate;
+        wire->before *= DOUBT;
+        /* The next codec takes half as long again, and was perhaps left for being slower. */
+        if (look->coding >= look->coders * 0.6 || (wire->before > 0 && wire->most > wire->before))
+            return 0;
+        wire->before = 0;
         return 1;
-    /* Where coders have little to do,
-     * it is QEMU that the wire waits for, and a quicker codec would only cost bytes. */
-    return queued <= FEW_QUEUED && coding > 0.5 ? -1 : 0;
+    }
+    /* A wire that is never full may have become faster. */
+    wire->most *= DOUBT;
+    if (wire->most > 0 && wire->recent > wire->most)
+        wire->most = wire->recent;
+    /* Where coders have little to do it is QEMU that the wire waits for. */
+    if (look->queued > FEW_QUEUED || look->coding <= 0.5)
+        return 0;
+    /* A quicker codec is of use only where the wire has room for its bytes. */
+    if (wire->most > 0 && wire->recent * look->growth * GAIN >= wire->most)
+        return 0;
+    wire->before = wire->recent *= look->growth;
+    return -1;
 }
 
 static void choose_codec(struct outbox *box)
 {
+    struct codec_look look = {.queued = box->queued, .coders = box->size - SPARE_BATCHES};
     uint64_t now;
+    double passed_ns;
     int step;
 
     if (box->sent - box->looked < CODEC_LOOK)
         return;
     now = now_ns();
-    step = nc_pages_codec_step(box->queued,
-                               (double)box->coding_ns / (double)(now - box->looked_ns + 1),
-                               box->size - SPARE_BATCHES);
+    passed_ns = (double)(now - box->looked_ns + 1);
+    look.coding = (double)box->coding_ns / passed_ns;
+    look.rate = (double)box->coded_bytes * 1e9 / passed_ns;
+    look.growth = box->rung == 1 ? (double)box->plain_bytes / (double)box->coded_bytes : GROWTH;
+    /* Small batches are what QEMU had no more for: they tell nothing of the wire. */
+    step = box->plain_bytes < CODEC_LOOK * BATCH_BYTES / 2 ? 0
+                                                           : nc_pages_codec_step(&box->wire, &look);
     if (step > 0 && box->rung + 1 < RUNGS)
         box->rung++;
     else if (step < 0 && box->rung > 0)
         box->rung--;
-    box->hurried = box->rung == 0 && box->queued <= FEW_QUEUED;
+    box->hurried = box->rung == 0 && step == 0;
     box->looked = box->sent;
     box->looked_ns = now;
     box->queued = 0;
-    box->coding_ns = 0;
+    box->coding_ns = box->plain_bytes = box->coded_bytes = 0;
 }
 
 /* Whether some of the batch before is still there. How long a write takes would not tell: on a
@@ -144,6 +173,8 @@ static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buf
         }
     }
     box->sent++;
+    box->plain_bytes += batch->filled;
+    box->coded_bytes += size;
     COUNT(box->counts->written_batches, 1);
     choose_codec(box);
     (void)pthread_cond_broadcast(&box->changed);

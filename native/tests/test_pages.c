@@ -182,13 +182,39 @@ static void a_peer_that_lies_is_refused(void)
     (void)munmap(memory, MEMORY);
 }
 
+static int first_step(unsigned int queued, double coding, unsigned int coders)
+{
+    return nc_pages_codec_step(&(struct wire_rates){0},
+                               &(struct codec_look){queued, coders, coding, 1e8, 1.2});
+}
+
+static void a_quicker_codec_needs_room_on_the_wire(void)
+{
+    struct codec_look full = {CODEC_LOOK, 2, 1.2, 120e6, 1.2}, behind = {2, 2, 1.5, 100e6, 1.2};
+    struct wire_rates wire = {0};
+    int looks = 0;
+
+    CHECK(nc_pages_codec_step(&wire, &full) == 0);
+    while (looks < 100 && nc_pages_codec_step(&wire, &behind) == 0)
+        looks++;
+    CHECK(looks > 5 && looks < 100); /* at last it tries whether there is more by now */
+    full.coding = 0.1;
+    full.rate = 500e6;
+    CHECK(nc_pages_codec_step(&wire, &full) == 0); /* there is: no way back to the slower codec */
+    full.rate = 10e6;
+    looks = 0;
+    while (looks < 100 && nc_pages_codec_step(&wire, &full) == 0)
+        looks++;
+    CHECK(looks < 3); /* until the wire slows down */
+}
+
 static void the_codec_follows_what_holds_the_move_up(void)
 {
-    CHECK(nc_pages_codec_step(CODEC_LOOK, 0.1, 2) == 1);      /* the wire */
-    CHECK(nc_pages_codec_step(CODEC_LOOK, 1.2, 2) == 0);      /* soon the coders as well */
-    CHECK(nc_pages_codec_step(CODEC_LOOK, 1.2, 6) == 1);      /* but not where they are many */
-    CHECK(nc_pages_codec_step(CODEC_LOOK / 2, 1.5, 2) == -1); /* the coders */
-    CHECK(nc_pages_codec_step(0, 0.2, 2) == 0);               /* QEMU */
+    CHECK(first_step(CODEC_LOOK, 0.1, 2) == 1);      /* the wire */
+    CHECK(first_step(CODEC_LOOK, 1.2, 2) == 0);      /* soon the coders as well */
+    CHECK(first_step(CODEC_LOOK, 1.2, 6) == 1);      /* but not where they are many */
+    CHECK(first_step(CODEC_LOOK / 2, 1.5, 2) == -1); /* the coders */
+    CHECK(first_step(0, 0.2, 2) == 0);               /* QEMU */
 }
 
 /* With huge pages or without: the guest finds what was written, and zeros elsewhere. */
@@ -219,6 +245,7 @@ static void pages_land_in_the_memory_of_the_guest(void)
 int main(void)
 {
     the_codec_follows_what_holds_the_move_up();
+    a_quicker_codec_needs_room_on_the_wire();
     pages_land_in_the_memory_of_the_guest();
     memory_arrives_as_it_was_last(1 << 20, MEMORY);
     memory_arrives_as_it_was_last(777, MEMORY);
