@@ -38,6 +38,20 @@ void nc_bucket_set(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns)
         bucket->tokens = 0;
 }
 
+/* For a rate that changes every second: were its debt forgiven each time, a chunk a second would
+ * pass whatever the rate. The wait never gets longer. */
+void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns)
+{
+    if (bucket->rate == 0 || rate == 0) {
+        nc_bucket_set(bucket, rate, now_ns);
+        return;
+    }
+    refill(bucket, now_ns);
+    if (bucket->tokens < 0 && rate < bucket->rate)
+        bucket->tokens *= (double)rate / (double)bucket->rate;
+    bucket->rate = rate;
+}
+
 uint64_t nc_bucket_wait(struct nc_bucket *bucket, uint64_t now_ns)
 {
     if (bucket->rate == 0)

@@ -357,7 +357,7 @@ void nc_amst_object_pause(struct nc_amst_object *object, int paused)
 void nc_amst_object_limit(struct nc_amst_object *object, uint64_t limit_bps)
 {
     (void)pthread_mutex_lock(&object->link->lock);
-    nc_bucket_set(&object->bucket, limit_bps, nc_now_ns());
+    nc_bucket_adjust(&object->bucket, limit_bps, nc_now_ns());
     nc_link_wake(object->link, object->link->stream_count);
     (void)pthread_mutex_unlock(&object->link->lock);
 }

@@ -40,6 +40,7 @@ struct nc_bucket {
 };
 
 void nc_bucket_set(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
+void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
 /* Nanoseconds until something may be sent; 0: now. */
 uint64_t nc_bucket_wait(struct nc_bucket *bucket, uint64_t now_ns);
 /* May go into debt, so that a chunk larger than the burst passes at all. */

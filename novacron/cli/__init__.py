@@ -35,6 +35,7 @@ COMMANDS = {
     "send": "sending",
     "receive": "sending",
     "transfers": "transfers",
+    "links": "links",
     "dwcp": "dwcp",
     "hde": "hde",
     "mode": "mode",

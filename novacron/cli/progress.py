@@ -45,6 +45,14 @@ def seconds(count: float) -> str:
     return f"{whole // 3600} h {whole % 3600 // 60} min"
 
 
+def between(low: str, high: str) -> str:
+    """Two amounts with their units as a range: ``8 to 11 s``, ``50 s to 1 min 5 s``."""
+    number, _, unit = low.partition(" ")
+    if low == high:
+        return low
+    return f"{number if unit == high.partition(' ')[2] and ' ' not in unit else low} to {high}"
+
+
 def fraction(view: View) -> float:
     """How much is done, 0.0 to 1.0. Nothing to do counts as done only at the end."""
     total, done = view["bytes_total"], view["bytes_done"]
@@ -74,6 +82,8 @@ def details(view: View) -> str:
         crypt = "encrypted" if view["encrypted"] else "not encrypted"
         parts.append(f"{streams} ({cell(view['mover'])}, {crypt})")
     parts.append(_wire(view))
+    if view.get("floor_bps"):
+        parts.append(f"floor {size(view['floor_bps'])}/s")
     if view["limit_bps"]:
         parts.append(f"limit {size(view['limit_bps'])}/s")
     if view["files_total"] > 1:

@@ -85,6 +85,13 @@ def register(subparsers: Subparsers) -> None:
         "content must not show in the size of what is sent), lz4, zstd, zstd:LEVEL (default: "
         "dwcp.hde.codec)",
     )
+    send_parser.add_argument(
+        "--floor",
+        type=rate,
+        dest="floor_bps",
+        metavar="RATE",
+        help="what others on its link leave to it at least: 20M, 200Mbit",
+    )
     send_parser.set_defaults(run=send)
 
     receive_parser = _add(
@@ -142,7 +149,8 @@ def _add(
         "--deadline",
         type=duration,
         metavar="TIME",
-        help="fail if it is not done in 90s, 30m, 12h or 2d (default: never)",
+        help="fail if it is not done in 90s, 30m, 12h or 2d; others on its link make room for it "
+        "(default: never)",
     )
     parser.add_argument("--overwrite", action="store_true", help="replace files that are there")
     parser.add_argument(
@@ -194,7 +202,7 @@ def _run(args: argparse.Namespace, request: dict[str, Any]) -> int:
         "deadline_seconds": args.deadline,
     }
     # What is left to the node's configuration is not said.
-    chosen = {name: getattr(args, name, None) for name in ("codec", "tenant", "dedup")}
+    chosen = {name: getattr(args, name, None) for name in ("codec", "tenant", "dedup", "floor_bps")}
     request |= {name: value for name, value in chosen.items() if value is not None}
     screen = open_screen(sys.stderr, silent=args.json or args.quiet or args.detach)
     try:

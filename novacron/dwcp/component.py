@@ -25,6 +25,7 @@ from novacron.component import (
 from novacron.config.schema import DwcpSettings, NetworkSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.service import Amst, Wanted
+from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.errors import DwcpUnavailableError
 from novacron.dwcp.link import Link
@@ -36,6 +37,7 @@ from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.dwcp.acp.sampling import PathSampler
+    from novacron.dwcp.pba.service import Pba
     from novacron.environment.modes.track import Mode
 
 logger = logging.getLogger("novacron.dwcp")
@@ -76,6 +78,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         self._node = node
         self._environment = environment
         self._sampler: PathSampler | None = None
+        self._pba: Pba | None = None
         self._mode_listeners: list[Callable[[Mode], None]] = []
         self._full: Amst | None = None
         self._fallback: Amst | None = None
@@ -98,6 +101,17 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         if serving is None:
             raise DwcpUnavailableError("nothing can be moved", why="the DWCP component is down")
         return serving.transfers
+
+    @property
+    def pba(self) -> Pba:
+        """What predicts and shares the links. Not for a boot: the first use imports it."""
+        if self._pba is None:
+            from novacron.dwcp.pba.service import Pba
+
+            self._pba = Pba(
+                self._directory, lambda: self._settings, self._present_links, self._all_transfers
+            )
+        return self._pba
 
     # Paths and modes -----------------------------------------------------------------------------
 
@@ -224,8 +238,10 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             self._sampler = module.PathSampler(
                 self._network, self._present_links, self._settings.detection, self._environment
             )
+        await trio.to_thread.run_sync(import_module, "novacron.dwcp.pba.service")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sampler.run)
+            nursery.start_soon(self.pba.run)
             if self._environment is not None:
                 nursery.start_soon(self._follow_mode, self._environment)
 
@@ -233,6 +249,10 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         async for mode in environment.modes():
             for listener in self._mode_listeners:
                 listener(mode)
+
+    def _all_transfers(self) -> list[Transfer]:
+        serving = self._full or self._fallback
+        return serving.transfers.transfers() if serving is not None else []
 
     def _present_links(self) -> Iterator[Link]:
         serving = self._full or self._fallback

@@ -107,6 +107,10 @@ class RotationRequest(OfToken):
     )
 
 
+class ListLinks(Request):
+    history: int = Field(120, ge=0, le=300, description="How many of each link's last samples.")
+
+
 class ListTransfers(Request):
     """Transfers of this node."""
 
@@ -156,6 +160,12 @@ class TransferRequest(Request):
         description="Its share of a link beside others, by dwcp.acp.weights: 16, 4 or 1 unless set.",
     )
     limit_bps: int = Field(0, ge=0, lt=2**63, description="Bytes a second at most; 0 for no limit.")
+    floor_bps: int = Field(
+        0,
+        ge=0,
+        lt=2**53,
+        description="Bytes a second that others on its link leave to it. With direction send only.",
+    )
     codec: str = Field(
         "",
         pattern=r"^(|auto|off|lz4|zstd(:-?[0-9]{1,2})?)$",

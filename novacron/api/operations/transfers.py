@@ -30,6 +30,18 @@ class Transfers(Group):
         and why, and each link with its streams."""
         return dict(self._dwcp.statistics())
 
+    async def links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
+        """The links that this node sends on: the rate now, the band of the next 30 s, what predicts it
+        and why, who shares it, and its last samples."""
+        network = self._services.network
+        names = {one["node_id"]: one["name"] for one in network.nodes()} if network else {}
+        links = await self._dwcp.pba.view(request.history)
+        for link in links:
+            link["name"] = names.get(link["peer"]) or link["peer"][:8]
+            if caller.principal.resources:
+                link["flows"] = []
+        return {"links": sorted(links, key=lambda link: link["name"])}
+
     async def all(self, caller: Caller, request: requests.ListTransfers) -> JsonObject:
         """Transfers under way and those that ended lately, newest first; of a narrowed caller, its
         own."""
@@ -96,7 +108,7 @@ class Transfers(Group):
         started: Transfer
         if request.direction == "send":
             started = await transfers.send(
-                SendRequest(**common, anywhere=anywhere, codec=request.codec)
+                SendRequest(**common, anywhere=anywhere, codec=request.codec, floor_bps=request.floor_bps)
             )
         else:
             started = await transfers.receive(ReceiveRequest(**common, anywhere=anywhere))
@@ -133,6 +145,7 @@ class Transfers(Group):
         named = ("OfTransfer", "Transfer")
         return (
             row("dwcp.read", "dwcp.read", "GET", "/dwcp", self.dwcp, answer="DwcpView"),
+            Operation("link.list", "dwcp.read", "GET", "/links", self.links, "ListLinks", "LinkList"),
             row(
                 "transfer.list",
                 "transfer.read",
@@ -240,5 +253,9 @@ def _check(wanted: requests.TransferRequest) -> None:
         faults.append(("body.codec", fault))
     if wanted.codec and not sent:
         faults.append(("body.codec", "the node that sends decides how it encodes"))
+    if wanted.floor_bps and not sent:
+        faults.append(("body.floor_bps", "a floor is given at the node that sends"))
+    if 0 < wanted.limit_bps < wanted.floor_bps:
+        faults.append(("body.floor_bps", "the floor is above the limit"))
     if faults:
         raise InvalidRequestError(faults)

@@ -109,6 +109,7 @@ class Transfer(Answer):
     encrypted: bool
     priority: str
     limit_bps: int = Field(description="Bytes a second at most; 0: no limit.")
+    floor_bps: int = Field(description="Bytes a second that others on its link leave to it.")
     deadline_at: float | None
     current: str = Field(description="The file that is moved.")
     errors: list[FileFault]

@@ -169,7 +169,7 @@ class Attempt:
         """Divide the transfer's limit among what moves."""
         moving = [each for each in self._objects if each.moving is not None]
         large = [each for each in moving if each.entry.size > SMALL_BYTES]
-        part = shares(self._transfer.limit_bps, len(large), len(large) < len(moving))
+        part = shares(self._transfer.allowed_bps, len(large), len(large) < len(moving))
         for each in large:
             if each.moving is not None:
                 each.moving.limit(part)
@@ -433,7 +433,7 @@ class Attempt:
 
     async def _move(self, each: _Object, file: SourceFile, held: Held) -> array[int]:
         entry, transfer = each.entry, self._transfer
-        if transfer.limit_bps and entry.size <= SMALL_BYTES:
+        if transfer.allowed_bps and entry.size <= SMALL_BYTES:
             self.share()
             await trio.sleep(transfer.bucket.take(entry.size, trio.current_time()))
         await transfer.wait_unpaused()
@@ -454,7 +454,7 @@ class Attempt:
         each.moving = moving
         transfer.attend(moving, entry.size)
         try:
-            if transfer.limit_bps:
+            if transfer.allowed_bps:
                 self.share()
             if transfer.paused:
                 moving.pause(True)
@@ -470,7 +470,7 @@ class Attempt:
             await moving.aclose()
             transfer.absorb(moving)
             each.moving = None
-            if transfer.limit_bps:
+            if transfer.allowed_bps:
                 self.share()
 
     async def _true_reason(self, each: _Object, exc: ObjectRefusedError) -> NovaCronError:

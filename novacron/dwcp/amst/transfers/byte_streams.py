@@ -52,11 +52,13 @@ class ByteStream(trio.abc.HalfCloseableStream):
     Attributes:
       peer: Id of the node at the other end.
       service: What the stream was opened for.
+      sending: What carries this end's bytes, where this end opened it.
     """
 
     def __init__(self, stream: trio.SocketStream, peer: str, service: str) -> None:
         self.peer = peer
         self.service = service
+        self.sending: Moving | None = None
         self._stream = stream
         self._failure: DwcpError | None = None
         self._settled = trio.Event()
@@ -144,7 +146,7 @@ class ByteStreams:
                 )
                 answer = await self._host.asking.ask(node, "amst.stream", message, Outcome)
                 check(answer.trouble, node)
-                sending = link.send_pipe(
+                sending = stream.sending = link.send_pipe(
                     number,
                     engine_end.fileno(),
                     chunk_bytes=min(_CHUNK_BYTES, link.max_chunk_bytes),

@@ -65,6 +65,8 @@ class Outgoing(Transfer):
         self.tenant = record.tenant
         self.priority = record.priority
         self.limit_bps = record.limit_bps
+        self.floor_bps = record.floor_bps
+        self._held_bps = 0
         self.deadline_at = record.deadline_at
         self.started_at = record.started_at
         self.files_total, self.bytes_total = record.files_total, record.bytes_total
@@ -384,10 +386,20 @@ class Outgoing(Transfer):
 
     async def limit(self, bytes_per_second: int) -> None:
         self.limit_bps = bytes_per_second
-        self.bucket.change(float(bytes_per_second), trio.current_time())
+        self.hold(self._held_bps)
+        await self.save()
+
+    def hold(self, bytes_per_second: int) -> None:
+        """A limit for the sake of others on its link, beside its owner's; 0: none."""
+        self._held_bps = bytes_per_second
+        self.bucket.change(float(self.allowed_bps), trio.current_time())
         if self.attempt is not None:
             self.attempt.share()
-        await self.save()
+
+    @property
+    def allowed_bps(self) -> int:
+        """The lower of its limits; 0: it has none."""
+        return min(filter(None, (self.limit_bps, self._held_bps)), default=0)
 
 
 def resolve(paths: tuple[str, ...]) -> list[str]:

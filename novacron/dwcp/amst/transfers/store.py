@@ -85,6 +85,7 @@ class OutgoingRecord(Record):
     dedup: str = ""
     """``auto``, ``always``, ``never``; empty: as the node is configured."""
     bytes_deduplicated: int = 0
+    floor_bps: int = 0
 
     @property
     def same(self) -> tuple[object, ...]:

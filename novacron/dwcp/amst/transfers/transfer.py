@@ -73,6 +73,8 @@ class SendRequest(Record):
     dedup: str = ""
     """Whether the receiver looks for what it holds in other files: ``auto``, ``always``, ``never``.
     Empty: ``dwcp.hde.dedup``."""
+    floor_bps: int = 0
+    """Bytes a second that others on its link leave to it."""
 
 
 class ReceiveRequest(Record):
@@ -150,6 +152,7 @@ class TransferView(Record):
     in it as often."""
     bytes_deduplicated: int = 0
     """What the receiver held in other files, and so was not moved."""
+    floor_bps: int = 0
 
 
 class Transfer(ABC):
@@ -177,7 +180,7 @@ class Transfer(ABC):
         self.tenant = ""
         """Whose files these are; empty: nobody said, or not yet."""
         self.priority = "normal"
-        self.limit_bps = 0
+        self.limit_bps = self.floor_bps = 0
         self.deadline_at: float | None = None
         self.created_at = created_at
         self.started_at: float | None = None
@@ -307,6 +310,7 @@ class Transfer(ABC):
             skipped=list(self.skipped),
             coding=self.coding(),
             bytes_deduplicated=self._found,
+            floor_bps=self.floor_bps,
         )
 
     # For those that run it -------------------------------------------------------------------

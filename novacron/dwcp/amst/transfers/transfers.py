@@ -245,6 +245,7 @@ class Transfers:
             created_at=now,
             confined=not request.anywhere,
             codec=request.codec,
+            floor_bps=request.floor_bps,
             deadline_at=now + request.deadline_seconds if request.deadline_seconds else None,
             tenant=self.tenant_of(request.tenant),
             dedup=request.dedup,

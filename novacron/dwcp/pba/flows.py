@@ -1,0 +1,137 @@
+"""What shares a link: transfers of files, and the byte streams of a machine that moves."""
+
+from __future__ import annotations
+
+import math
+import time
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from novacron.component import JsonObject
+from novacron.dwcp.pba.allocation import Claim
+
+if TYPE_CHECKING:
+    from novacron.dwcp.amst.transfers.sending import Outgoing
+    from novacron.dwcp.link import Moving
+
+MOVE_WEIGHT: Final = 64
+"""Without limits a move comes before all files; with them it stays nearly so."""
+UNFORESEEN: Final = 0.2
+"""Part of its bytes that a move is taken to have left until it is over: its size is an estimate."""
+
+
+class Flow(ABC):
+    """Rates are bytes a second on the wire."""
+
+    kind: ClassVar[str]
+
+    def __init__(self, peer: str, name: str, deadline_at: float | None, floor_bps: int) -> None:
+        self.peer = peer
+        self.name = name
+        self.deadline_at = deadline_at
+        self.floor_bps = floor_bps
+        self.since = time.monotonic()
+        self.rate_bps = 0.0
+        self.held_bps = 0
+        """Its limit for the sake of others; 0: none."""
+        self._counted = self.sent_bytes()
+
+    @abstractmethod
+    def sent_bytes(self) -> int: ...
+
+    @abstractmethod
+    def claim(self) -> Claim: ...
+
+    @abstractmethod
+    def hold(self, rate: int) -> None:
+        """Send no faster than this; 0: as fast as its owner allows."""
+
+    def measure(self, seconds: float) -> None:
+        """So long has passed since the last call."""
+        before, self._counted = self._counted, self.sent_bytes()
+        self.rate_bps = max(0, self._counted - before) / seconds
+
+    def view(self) -> JsonObject:
+        names = ("kind", "name", "rate_bps", "held_bps", "floor_bps", "deadline_at")
+        return {name: getattr(self, name) for name in names}
+
+    def _claim(self, weight: float, left_bytes: float, limit_bps: int = 0) -> Claim:
+        seconds = None if self.deadline_at is None else self.deadline_at - time.time()
+        return Claim(weight, left_bytes, seconds, self.floor_bps, limit_bps or math.inf)
+
+
+class TransferFlow(Flow):
+    kind: ClassVar[str] = "transfer"
+
+    def __init__(self, transfer: Outgoing, weight: int) -> None:
+        self._transfer = transfer
+        self._weight = weight
+        super().__init__(transfer.peer, transfer.id.hex(), transfer.deadline_at, transfer.floor_bps)
+
+    def _shrinks_to(self) -> float:
+        """Bytes on the wire for one of content, so far."""
+        coding = self._transfer.coding()
+        coded = (coding.raw, coding.lz4, coding.zstd, coding.delta)
+        content = sum(one.bytes for one in coded)
+        return sum(one.wire_bytes for one in coded) / content if content else 1.0
+
+    def sent_bytes(self) -> int:
+        return round(self._transfer.progress().moved_bytes * self._shrinks_to())
+
+    def claim(self) -> Claim:
+        transfer = self._transfer
+        # As it is: that the beginning shrank says nothing about the rest.
+        left = max(0, transfer.bytes_total - transfer.advance()[1])
+        return self._claim(self._weight, left, transfer.limit_bps)
+
+    def hold(self, rate: int) -> None:
+        if rate != self.held_bps:
+            self.held_bps = rate
+            self._transfer.hold(rate)
+
+
+class MoveFlow(Flow):
+    kind: ClassVar[str] = "move"
+
+    def __init__(
+        self,
+        peer: str,
+        name: str,
+        *,
+        size_bytes: float = 0.0,
+        deadline_at: float | None = None,
+        floor_bps: int = 0,
+    ) -> None:
+        self._size_bytes = size_bytes
+        self._streams: dict[Moving, int] = {}
+        """And what each had sent when it was last held."""
+        self._closing = False
+        super().__init__(peer, name, deadline_at, floor_bps)
+
+    def add(self, stream: Moving) -> None:
+        self._streams[stream] = 0
+        stream.limit(self.held_bps)
+
+    def close_in(self) -> None:
+        """Hold it no more: from here on a lower rate would slow its guest down, or keep it standing."""
+        self._closing = True
+        self.hold(0)
+
+    def sent_bytes(self) -> int:
+        return sum(stream.progress().moved_bytes for stream in self._streams)
+
+    def claim(self) -> Claim:
+        left = max(self._size_bytes - self.sent_bytes(), UNFORESEEN * self._size_bytes)
+        return self._claim(MOVE_WEIGHT, left)
+
+    def hold(self, rate: int) -> None:
+        before, self.held_bps = self.held_bps, 0 if self._closing else rate
+        if not before and not self.held_bps:
+            return
+        sent = {stream: stream.progress().moved_bytes for stream in self._streams}
+        fresh = [count - self._streams[stream] for stream, count in sent.items()]
+        # A disk that only follows its guest's writes takes no share from the memory.
+        busy = sum(count > max(fresh) / 2 for count in fresh)
+        self._streams = sent
+        for stream in sent:
+            stream.limit(math.ceil(self.held_bps / max(1, busy)))

@@ -1,0 +1,66 @@
+"""The loaded seconds of this node's links, kept across restarts: to draw, and to train on."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from typing import ClassVar, Final
+
+from novacron.database.sqlite.host_file import HostFile
+from novacron.record import Record
+
+MOST_ROWS: Final = 200_000
+"""Of all links together, some 25 MB. The oldest go first."""
+
+
+class Point(Record):
+    """A second in which a link was the limit. Rates are bytes a second."""
+
+    at: int
+    """Seconds since the epoch."""
+    rate_bps: float
+    low_bps: float | None
+    """The band that was predicted for it a second before."""
+    high_bps: float | None
+
+
+class History(HostFile):
+    VERSION: ClassVar[int] = 1
+    SCHEMA: ClassVar[str] = """
+BEGIN;
+CREATE TABLE sample (
+    number INTEGER PRIMARY KEY, peer TEXT NOT NULL, at INTEGER NOT NULL,
+    rate REAL NOT NULL, low REAL, high REAL, UNIQUE (peer, at)
+);
+PRAGMA user_version = 1;
+COMMIT;
+"""
+    HOLDS: ClassVar[str] = "the history of the links"
+    LOST: ClassVar[str] = "they are measured anew"
+
+    async def add(self, points: Sequence[tuple[str, Point]]) -> None:
+        """Raises DatabaseError."""
+
+        def work(raw: sqlite3.Connection) -> None:
+            raw.executemany(
+                "INSERT OR IGNORE INTO sample (peer, at, rate, low, high) VALUES (?, ?, ?, ?, ?)",
+                [(peer, *point) for peer, point in points],
+            )
+            raw.execute(
+                "DELETE FROM sample WHERE number <= (SELECT max(number) FROM sample) - ?",
+                (MOST_ROWS,),
+            )
+
+        await self._change(work)
+
+    async def latest(self, count: int = MOST_ROWS) -> dict[str, list[Point]]:
+        """So many of each peer, the oldest first. Raises DatabaseError."""
+        query = "SELECT at, rate, low, high FROM sample WHERE peer = ? ORDER BY at DESC LIMIT ?"
+
+        def work(raw: sqlite3.Connection) -> dict[str, list[Point]]:
+            return {
+                peer: [Point(*row) for row in raw.execute(query, (peer, count))][::-1]
+                for (peer,) in raw.execute("SELECT DISTINCT peer FROM sample").fetchall()
+            }
+
+        return await self._call(work)

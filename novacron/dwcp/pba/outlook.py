@@ -1,0 +1,192 @@
+"""What is known of each link: its loaded seconds, and what the predictor makes of them.
+
+The predictor is numpy, and blocks: it is made when a link first needs it, and called in a thread.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import trio
+
+from novacron.data_directory import DataDirectory
+from novacron.dwcp.pba.history import History, Point
+from novacron.errors import DatabaseError
+from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron.dwcp.pba.model import Model
+    from novacron.dwcp.pba.predictor import Forecast, Predictor
+
+logger = logging.getLogger("novacron.dwcp")
+
+T = TypeVar("T")
+
+RECENT: Final = 300
+"""Samples of each link that are kept in memory."""
+REPLAYED: Final = 60
+"""Those that the predictor is told again after a restart."""
+MOST_LINKS: Final = 1024
+PAUSE: Final = 3
+"""Seconds between two samples from which on a link has rested."""
+
+
+class Band(Record):
+    """The 10, 50 and 90 % quantiles."""
+
+    low: float
+    median: float
+    high: float
+
+
+class Prediction(Record):
+    """Bytes a second."""
+
+    next_second: Band
+    ahead: Band
+    """Of the mean of the next 30 s."""
+    expert: str
+    why: str
+
+    @classmethod
+    def of(cls, forecast: Forecast) -> Prediction:
+        first, last = (Band(forecast.q10[at], forecast.q50[at], forecast.q90[at]) for at in (0, -1))
+        return cls(first, last, forecast.expert, forecast.why)
+
+    @property
+    def planned_on(self) -> tuple[float, float]:
+        """The low rate that promises are kept at, and the rate that is shared in the next second."""
+        return min(self.next_second.low, self.ahead.low), self.next_second.median
+
+
+class Outlook:
+    def __init__(self, directory: DataDirectory) -> None:
+        self.recent: dict[str, deque[Point]] = {}
+        self.predictions: dict[str, Prediction] = {}
+        self.quality: dict[str, Any] = {}
+        self.wanted = trio.Event()
+        self._history = History(directory.root / "dwcp" / "links.db", directory)
+        self._open = self._failing = False
+        self._unsaved: list[tuple[str, Point]] = []
+        self._told_until: dict[str, float] = {}
+        self._model: Model | None = None
+        self._predictor: Predictor | None = None
+        self._turn = trio.Lock()
+        self._file_turn = trio.Lock()
+
+    async def use(self, model: Model | None) -> None:
+        async with self._turn:
+            self._model = model
+        if self._predictor is not None:
+            await self._ask(lambda predictor: predictor.use(model))
+            await self.refresh()
+
+    async def observe(self, rates: Mapping[str, float]) -> None:
+        """A loaded second of each of these links."""
+        now = time.time()
+
+        def work(predictor: Predictor) -> tuple[dict[str, Forecast], dict[str, Any]]:
+            for peer in rates:
+                self._rest(predictor, peer, now)
+                self._told_until[peer] = now
+            began = time.perf_counter()
+            forecasts = predictor.observe(rates)
+            latency = {"latency_seconds": time.perf_counter() - began}
+            return forecasts, predictor.quality()._asdict() | latency
+
+        forecasts, self.quality = await self._ask(work)
+        for peer, rate in rates.items():
+            before = self.predictions.get(peer)
+            low, _, high = before.next_second if before else (None, None, None)
+            point = Point(round(now), rate, low, high)
+            self.recent.setdefault(peer, deque(maxlen=RECENT)).append(point)
+            self._unsaved.append((peer, point))
+            self.predictions[peer] = Prediction.of(forecasts[peer])
+        if len(self.recent) > MOST_LINKS:
+            oldest = min(self.recent, key=lambda peer: self.recent[peer][-1].at)
+            await self._ask(lambda predictor: predictor.forget(oldest))
+            for known in (self.recent, self.predictions, self._told_until):
+                known.pop(oldest, None)
+
+    async def refresh(self) -> None:
+        """Bring the predictions of links that rest up to date."""
+        peers, now = list(self.recent), time.time()
+
+        def work(predictor: Predictor) -> dict[str, Prediction]:
+            for peer in peers:
+                self._rest(predictor, peer, now)
+            return {peer: Prediction.of(one) for peer in peers if (one := predictor.forecast(peer))}
+
+        if peers:
+            self.predictions.update(await self._ask(work))
+
+    async def seconds(self, peer: str, size: float) -> Band | None:
+        """How long the whole link takes for so many bytes."""
+        found = await self._ask(lambda predictor: predictor.transfer_time(peer, size))
+        return Band(*found) if found else None
+
+    def _rest(self, predictor: Predictor, peer: str, now: float) -> None:
+        rested = now - self._told_until.get(peer, now)
+        if rested >= PAUSE:
+            predictor.idle(peer, rested)
+            self._told_until[peer] = now
+
+    async def _ask(self, work: Callable[[Predictor], T]) -> T:
+        async with self._turn:
+            if self._predictor is None:
+                past = {peer: list(points)[-REPLAYED:] for peer, points in self.recent.items()}
+                self._predictor = await trio.to_thread.run_sync(self._make, past)
+                self.wanted.set()
+            return await trio.to_thread.run_sync(work, self._predictor)
+
+    def _make(self, past: Mapping[str, list[Point]]) -> Predictor:
+        from novacron.dwcp.pba.predictor import Predictor
+
+        predictor = Predictor(self._model)
+        for back in range(max(map(len, past.values()), default=0), 0, -1):
+            predictor.observe(
+                {peer: one[-back].rate_bps for peer, one in past.items() if len(one) >= back}
+            )
+        self._told_until = {peer: points[-1].at for peer, points in past.items()}
+        return predictor
+
+    # The history ---------------------------------------------------------------------------------
+
+    async def load(self) -> None:
+        for peer, points in (await self.stored(RECENT)).items():
+            self.recent.setdefault(peer, deque(points, maxlen=RECENT))
+
+    async def save(self) -> None:
+        if self._unsaved:
+            await self.stored(0)
+
+    async def stored(self, count: int) -> dict[str, list[Point]]:
+        """Write what is new, and return the last *count* samples of each link. A file that cannot be used
+        costs the history and a warning."""
+        async with self._file_turn:
+            try:
+                if not self._unsaved and not await trio.Path(self._history.path).exists():
+                    return {}
+                points, self._unsaved = self._unsaved, []
+                if not self._open:
+                    for notice in await self._history.open():
+                        logger.warning("%s", notice)
+                    self._open = True
+                if points:
+                    await self._history.add(points)
+                self._failing = False
+                return await self._history.latest(count) if count else {}
+            except (DatabaseError, OSError) as exc:
+                if not self._failing:
+                    logger.warning("the history of the links cannot be kept: %s", exc)
+                self._failing = True
+                return {}
+
+    async def close(self) -> None:
+        await self.save()
+        self._open = False
+        await self._history.close()

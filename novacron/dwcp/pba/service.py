@@ -1,0 +1,247 @@
+"""PBA on a node: each second it samples the links, has them predicted, and sets the rates on them."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.config.schema import DwcpSettings
+from novacron.data_directory import DataDirectory
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
+from novacron.dwcp.amst.transfers.sending import Outgoing
+from novacron.dwcp.amst.transfers.transfer import CLASSES, Transfer
+from novacron.dwcp.link import Link
+from novacron.dwcp.pba.allocation import Allocator, Claim, allocate
+from novacron.dwcp.pba.flows import Flow, MoveFlow, TransferFlow
+from novacron.dwcp.pba.history import MOST_ROWS
+from novacron.dwcp.pba.outlook import Band, Outlook, Prediction
+from novacron.dwcp.pba.samples import Gauge, Sample
+
+if TYPE_CHECKING:
+    from novacron.dwcp.pba.model import Model
+
+logger = logging.getLogger("novacron.dwcp")
+
+LOOKS: Final = 8
+"""In a second, at a link that sends."""
+SAVE_EVERY: Final = 10
+"""Seconds."""
+FRESH: Final = 3600
+"""Seconds for which a link is taken to be as it was."""
+FEWEST: Final = 3
+"""Fresh samples that a time is promised on."""
+AT_LIMIT: Final = 0.8
+"""Part of ``dwcp.amst.limit_bps`` from which on that is what bounds the links."""
+SENDING: Final = 16 << 10
+"""Bytes a second that are more than keep-alives."""
+_QUIET: Final = Sample(0.0, False)
+
+
+class Pba:
+    """Works while :meth:`run` does; may be asked at any time."""
+
+    def __init__(
+        self,
+        directory: DataDirectory,
+        settings: Callable[[], DwcpSettings],
+        links: Callable[[], Iterable[Link]],
+        transfers: Callable[[], Iterable[Transfer]],
+    ) -> None:
+        self._settings = settings
+        self._links = links
+        self._transfers = transfers
+        self._outlook = Outlook(directory)
+        self._gauges: dict[Link, Gauge] = {}
+        self._samples: dict[str, Sample] = {}
+        self._allocators: dict[str, Allocator] = {}
+        self._sent: dict[Outgoing, Flow] = {}
+        self._moves: dict[str, MoveFlow] = {}
+        self._running = trio.Lock()
+
+    # For the models ------------------------------------------------------------------------------
+
+    async def use(self, model: Model | None) -> None:
+        """Predict with *model* from now on; None: with the simple experts alone."""
+        await self._outlook.use(model)
+
+    def quality(self) -> dict[str, Any]:
+        """The predictor's, and ``latency_seconds`` of its last call; empty before the first sample."""
+        return self._outlook.quality
+
+    async def series(self) -> dict[str, list[float]]:
+        """By peer, the rate of every loaded second that is stored, the oldest first."""
+        stored = await self._outlook.stored(MOST_ROWS)
+        return {peer: [point.rate_bps for point in points] for peer, points in stored.items()}
+
+    async def wanted(self) -> None:
+        """Return when there is something to predict."""
+        await self._outlook.wanted.wait()
+
+    # For moves -----------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def carrying(self, id: str, flow: MoveFlow) -> Iterator[None]:
+        """Within it *flow* has a share of its link."""
+        self._moves[id] = flow
+        try:
+            yield
+        finally:
+            del self._moves[id]
+
+    def attach(self, stream: ByteStream) -> None:
+        """Count *stream* to the move whose id its service ends with, if there is one."""
+        flow = self._moves.get(stream.service.rpartition(".")[2])
+        if flow is not None and stream.sending is not None:
+            flow.add(stream.sending)
+
+    async def rate(self, peer: str, size: float) -> Band | None:
+        """Bytes a second of the whole link while it carries *size* bytes; None where it has not been
+        under load lately."""
+        if not self._is_fresh(peer, FEWEST):
+            return None
+        await self._outlook.refresh()
+        size = max(size, 1.0)
+        took = await self._outlook.seconds(peer, size)
+        if took is None:
+            return None
+        return Band(*(max(1.0, size / max(seconds, 1e-12)) for seconds in reversed(took)))
+
+    def part(self, peer: str, claim: Claim, rate: Band) -> float:
+        """Which part of a link of *rate* a new *claim* would get beside what is on it now."""
+        claims = [flow.claim() for flow in self._flows().get(peer, ())]
+        return allocate([*claims, claim], rate.low, rate.median)[-1] / rate.median
+
+    # For operators -------------------------------------------------------------------------------
+
+    async def view(self, history: int) -> list[JsonObject]:
+        """Each link that is open or was under load, with its last *history* samples."""
+        await self._outlook.refresh()
+        flows = self._flows()
+        present = {link.peer for link in self._links()}
+        found = []
+        for peer in sorted(present | self._outlook.recent.keys()):
+            sample = self._samples.get(peer, _QUIET)
+            points = list(self._outlook.recent.get(peer, ()))
+            state = "full" if sample.loaded else "sending" if sample.rate > SENDING else "idle"
+            found.append(
+                {
+                    "peer": peer,
+                    "state": state,
+                    "rate_bps": sample.rate,
+                    "measured_at": points[-1].at if points else None,
+                    **_described(self._outlook.predictions.get(peer)),
+                    "flows": [flow.view() for flow in flows.get(peer, ())],
+                    "history": [one._asdict() for one in points[max(0, len(points) - history) :]],
+                }
+            )
+        return found
+
+    # Each second ---------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Until cancelled. Whatever goes wrong in it, transfers go on."""
+        async with self._running:  # the fallback's call may still be at it
+            try:
+                await self._outlook.load()
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._keep_history)
+                    await self._steer()
+            finally:
+                with trio.CancelScope(shield=True):
+                    await self._outlook.close()
+
+    async def _keep_history(self) -> None:
+        await self.wanted()
+        while True:
+            await trio.sleep(SAVE_EVERY)
+            await self._outlook.save()
+
+    async def _steer(self) -> None:
+        failing = False
+        began = trio.current_time()
+        while True:
+            try:
+                await self._sample(began)
+                before, began = began, trio.current_time()
+                rates = {peer: one.rate for peer, one in self._samples.items() if one.loaded}
+                if rates:
+                    await self._outlook.observe(rates)
+                self._share(began - before)
+                failing = False
+            except Exception:
+                if not failing:
+                    logger.exception("the links cannot be predicted; they are shared by weight")
+                failing = True
+                for flow in (*self._sent.values(), *self._moves.values()):
+                    flow.hold(0)
+                await trio.sleep(1)
+
+    async def _sample(self, began: float) -> None:
+        """Watch the links until a second after *began*."""
+        gauges = self._gauges = {
+            link: self._gauges.get(link) or Gauge(trio.current_time(), link.statistics())
+            for link in self._links()
+        }
+        busy = {*self._flows(), *(peer for peer, one in self._samples.items() if one.rate > SENDING)}
+        sending = [link for link in gauges if link.peer in busy]
+        for look in range(1 if sending else LOOKS, LOOKS + 1):
+            await trio.sleep_until(began + look / LOOKS)
+            for link in sending if look < LOOKS else gauges:
+                gauges[link].look(link.statistics())
+                await trio.lowlevel.checkpoint()
+        samples = {link.peer: gauge.take(trio.current_time()) for link, gauge in gauges.items()}
+        limit = self._settings().amst.limit_bps
+        if limit and sum(one.rate for one in samples.values()) >= AT_LIMIT * limit:
+            # To those who share it, the node's limit is the link: for each that takes its part of it.
+            for peer, one in samples.items():
+                if one.rate >= AT_LIMIT * limit / max(1, len(sending)):
+                    samples[peer] = one._replace(loaded=True)
+        self._samples = samples
+
+    def _share(self, seconds: float) -> None:
+        by_peer = self._flows()
+        self._allocators = {peer: self._allocators.get(peer) or Allocator() for peer in by_peer}
+        for peer, flows in by_peer.items():
+            sample = self._samples.get(peer, _QUIET)
+            low, median = sample.rate / 2, sample.rate
+            known = self._outlook.predictions.get(peer)
+            if known is not None and self._is_fresh(peer, 1):
+                low, median = known.planned_on
+            limits = self._allocators[peer].limits(
+                [flow.claim() for flow in flows], low, median, used=sample.rate, loaded=sample.loaded
+            )
+            for flow, limit in zip(flows, limits, strict=True):
+                flow.measure(seconds)
+                flow.hold(limit)
+
+    def _flows(self) -> dict[str, list[Flow]]:
+        """By peer, the oldest first."""
+        weights = self._settings().acp.weights
+        before, self._sent = self._sent, {}
+        for one in self._transfers():
+            if isinstance(one, Outgoing) and one.state == "moving":
+                weight = getattr(weights, CLASSES[one.priority].name.lower())
+                self._sent[one] = before.pop(one, None) or TransferFlow(one, weight)
+        for flow in before.values():
+            flow.hold(0)
+        found: dict[str, list[Flow]] = {}
+        for flow in sorted((*self._sent.values(), *self._moves.values()), key=lambda one: one.since):
+            found.setdefault(flow.peer, []).append(flow)
+        return found
+
+    def _is_fresh(self, peer: str, count: int) -> bool:
+        points = self._outlook.recent.get(peer)
+        return points is not None and len(points) >= count and time.time() - points[-count].at < FRESH
+
+
+def _described(known: Prediction | None) -> JsonObject:
+    if known is None:
+        return {"band": None, "expert": None, "why": "it has not been full for a second yet"}
+    band = {f"{name}_bps": rate for name, rate in known.ahead._asdict().items()}
+    return {"band": band, "expert": known.expert, "why": known.why}
