@@ -1,0 +1,1 @@
+"""PBA: predicts the bandwidth of links, and shares it by that prediction."""

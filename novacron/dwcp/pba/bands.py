@@ -1,0 +1,120 @@
+"""One second of many links: score what was predicted, choose an expert, and correct the band.
+
+The band is corrected by quantile tracking (Angelopoulos et al., "Conformal PID control", 2023): a
+miss moves an edge out nine times as far as a hit moves it in, so each edge settles at one miss in ten.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import numpy
+
+from novacron.dwcp.pba import experts
+from novacron.dwcp.pba.experts import HORIZONS, WINDOW, Array
+from novacron.dwcp.pba.model import HEADS, HIDDEN, Model
+
+EXPERTS = ("last", "ewma", "ar", "lstm")
+LSTM = EXPERTS.index("lstm")
+LINK = numpy.dtype(
+    [
+        *experts.FIELDS,
+        ("hidden", "f4", (HIDDEN,)),
+        ("cell", "f4", (HIDDEN,)),
+        ("served", "i8", ()),  # seconds since the model was changed
+        # A ring of what each expert said, and the two edges of the band.
+        ("pending", "f8", (WINDOW, len(HORIZONS), len(EXPERTS) + 2)),
+        ("losses", "f8", (len(HORIZONS), len(EXPERTS))),
+        ("stretch", "f8", (len(HORIZONS), 2)),
+        ("errors", "f8", (len(EXPERTS),)),  # of the last second, in spreads
+        ("covered", "i8", ()),
+        ("expert", "i8", ()),
+        ("forecast", "f8", HEADS),
+    ]
+)
+
+_EACH = numpy.arange(len(HORIZONS))
+_DELAYS = numpy.array([last for _, last in HORIZONS])
+_SPANS = numpy.array([last - first + 1 for first, last in HORIZONS])
+_OUTCOMES = (numpy.arange(WINDOW)[:, None] < _SPANS) / _SPANS
+_MEMORY = 0.995
+# The loss that an expert must make up before it is chosen, so that chance does not choose. Errors
+# of a far horizon come in runs and prove less.
+_HANDICAP = numpy.sqrt(_DELAYS)[:, None] * numpy.array([4.0, 4.0, 3.5, 0.0])
+_STEPS = 0.12 / numpy.sqrt(_DELAYS)[:, None]
+# Half a band without a model, in spreads.
+_WIDTHS = numpy.array([1.4, 1.7, 1.9, 2.1, 2.2, 2.0, 1.5])
+# Where a rate repeats exactly, the quantile is that rate, and an edge settles only if it can pass it.
+_STRETCHES = (-1.001, 10.0)
+
+
+def advance(links: Array, rates: Array, model: Model | None) -> Array:
+    """Take in a second of each `LINK`; return mean and quantiles by link, head and horizon."""
+    experts.learn(links, rates)
+    unit = experts.spread(links)
+    _score(links, unit)
+
+    simple = experts.predict(links)
+    base = simple[:, -1]
+    losses = links["losses"] + _HANDICAP
+    if model is None:
+        losses[:, :, LSTM] = numpy.inf
+        mean = learned = base
+        below = above = unit[:, None] * _WIDTHS
+    else:
+        features = experts.features(links, base, unit)
+        links["hidden"], links["cell"], _ = model.step(features, links["hidden"], links["cell"])
+        heads = base[:, None] + unit[:, None, None] * model.corrections(features, links["hidden"])
+        mean, low, learned, high = numpy.maximum(heads, 0).transpose(1, 0, 2)
+        below = numpy.maximum(learned - low, 0.05 * unit[:, None])
+        above = numpy.maximum(high - learned, 0.05 * unit[:, None])
+
+    chosen = losses.argmin(axis=2)
+    said = [*simple.transpose(1, 0, 2), learned]
+    median = chosen.choose(said)
+    low = numpy.maximum(median - below * (1 + links["stretch"][:, :, 0]), 0)
+    high = numpy.maximum(median + above * (1 + links["stretch"][:, :, 1]), low)
+    forecast = numpy.stack(
+        [numpy.where(chosen == LSTM, mean, median), low, median.clip(low, high), high], axis=1
+    )
+    slots = numpy.arange(len(links)), links["age"] % WINDOW
+    links["pending"][slots] = numpy.stack([*said, low, high], axis=2)
+    links["expert"], links["forecast"] = chosen[:, 0], forecast
+    links["served"] += 1
+    return forecast
+
+
+def _score(links: Array, unit: Array) -> None:
+    came = links["recent"] @ _OUTCOMES
+    slots = (links["age"][:, None] - _DELAYS) % WINDOW
+    said = links["pending"][numpy.arange(len(links))[:, None], slots, _EACH]
+    due = (links["served"][:, None] >= _DELAYS)[:, :, None]
+    errors = due * abs(said[:, :, :-2] - came[:, :, None]) / unit[:, None, None]
+    missed = numpy.stack([came < said[:, :, -2], came > said[:, :, -1]], axis=2)
+    links["losses"] = _MEMORY * links["losses"] + errors
+    links["stretch"] = (links["stretch"] + due * _STEPS * (missed - 0.1)).clip(*_STRETCHES)
+    links["errors"], links["covered"] = errors[:, 0], ~missed[:, 0].any(axis=1)
+
+
+def change_model(links: Array) -> None:
+    """Forget what holds only for the model used so far."""
+    for field in ("hidden", "cell", "served", "stretch"):
+        links[field] = 0
+    links["losses"][:, :, LSTM] = links["losses"][:, :, :LSTM].min(axis=2)
+
+
+def replay(series: Sequence[Array], step: Callable[[Array, Array], Array]) -> list[Array]:
+    """For each of *series*, what ``step(links, rates)`` returned after each of its seconds."""
+    lengths = numpy.array([len(rates) for rates in series])
+    ends = lengths.cumsum()
+    # The longest first, so that those still running are a slice.
+    starts = (ends - lengths)[numpy.argsort(-lengths, kind="stable")]
+    rates, links = numpy.concatenate(series), numpy.zeros(len(series), LINK)
+    found = numpy.empty(0)
+    for second in range(lengths.max()):
+        at = starts[: (lengths > second).sum()] + second
+        answer = step(links[: len(at)], rates[at])
+        if second == 0:
+            found = numpy.empty((len(rates), *answer.shape[1:]))
+        found[at] = answer
+    return numpy.split(found, ends[:-1])

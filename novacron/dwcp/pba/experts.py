@@ -1,0 +1,104 @@
+"""The predictors that need no training: last value, EWMA and an AR(10) that each link fits itself.
+
+All functions take an array of records with `FIELDS`, one record a link, all zeros for a new link.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy
+from numpy.typing import NDArray
+
+Array = NDArray[Any]
+
+ORDER = 10
+WINDOW = 30
+# What is predicted: the mean rate from the first to the last of these seconds ahead.
+HORIZONS = ((1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (1, WINDOW), (1, 5))
+FIELDS = [
+    ("age", "i8", ()),
+    ("recent", "f8", (WINDOW,)),  # the newest first
+    ("means", "f8", (3,)),
+    ("changes", "f8", (2,)),
+    ("moments", "f8", (ORDER, ORDER + 1)),
+]
+FEATURES = 16
+
+_MEAN_GAINS = numpy.array([0.5, 0.1, 0.01])
+_CHANGE_GAINS = numpy.array([0.15, 0.02])
+_MEMORY = 0.999
+# Until a link has shown otherwise, its AR is close to an EWMA.
+_PRIOR = 0.6 * 0.38 ** numpy.arange(ORDER)
+_RIDGE = 30.0
+
+
+def learn(links: Array, rates: Array) -> None:
+    """Take in one second of each link."""
+    recent, means, changes = links["recent"], links["means"], links["changes"]
+    new = links["age"] == 0
+    recent[new] = means[new] = rates[new, None]
+    links["age"] += 1
+    evenly = 1 / links["age"][:, None]
+    # One sample does not show that a link is steady.
+    change = numpy.where(new, 0.1 * rates, abs(rates - recent[:, 0]))
+    changes += numpy.maximum(_CHANGE_GAINS, evenly) * (change[:, None] - changes)
+
+    row = numpy.column_stack([recent[:, :ORDER], rates]) - means[:, 2:]
+    row /= spread(links)[:, None]
+    links["moments"] *= _MEMORY
+    links["moments"] += row[:, :ORDER, None] * row[:, None, :]
+
+    means += numpy.maximum(_MEAN_GAINS, evenly) * (rates[:, None] - means)
+    recent[:, 1:] = recent[:, :-1]
+    recent[:, 0] = rates
+
+
+def spread(links: Array) -> Array:
+    """How far each rate tends to move, above zero: the unit that makes links of any speed alike."""
+    level = links["means"][:, 2]
+    away = abs(links["recent"][:, 0] - level)
+    found: Array = 0.5 * links["changes"].sum(axis=1) + 0.05 * away + 1e-4 * level + 1e-6
+    return found
+
+
+def predict(links: Array) -> Array:
+    """Rates by link, expert (last value, EWMA, AR) and horizon."""
+    recent, moments, level = links["recent"], links["moments"], links["means"][:, 2:]
+    weights = numpy.linalg.solve(
+        moments[:, :, :ORDER] + _RIDGE * numpy.eye(ORDER),
+        moments[:, :, ORDER:] + _RIDGE * _PRIOR[:, None],
+    )[:, :, 0]
+    path = numpy.empty((len(links), 5 + ORDER))
+    path[:, 5:] = recent[:, :ORDER] - level
+    for at in range(5, 0, -1):
+        path[:, at - 1] = numpy.vecdot(weights, path[:, at : at + ORDER])
+    # A fit may be unstable: it neither runs further than five steps nor leaves the known range.
+    highest = numpy.maximum(recent.max(axis=1, keepdims=True), level)
+    ahead = (path[:, 4::-1] + level).clip(0, highest)
+    found = numpy.empty((len(links), 3, len(HORIZONS)))
+    found[:, 0] = recent[:, :1]
+    found[:, 1] = links["means"][:, :1]
+    found[:, 2, :5] = ahead
+    found[:, 2, 5] = 0.8 * ahead[:, 4] + 0.2 * level[:, 0]
+    found[:, 2, 6] = ahead.mean(axis=1)
+    return found
+
+
+def features(links: Array, base: Array, unit: Array) -> Array:
+    """What the LSTM reads, free of scale. *base* is the AR's prediction, *unit* the `spread`."""
+    recent, means, unit = links["recent"], links["means"], unit[:, None]
+    median = numpy.sort(recent[:, :7], axis=1)[:, 3]
+    marks = numpy.column_stack([recent[:, :4], means, median, base[:, 4], recent.max(axis=1)])
+    last, level = recent[:, :1], means[:, 2:] + 1e-6
+    return numpy.column_stack(
+        [
+            2 * numpy.arcsinh((marks - base[:, :1]) / (2 * unit)),
+            0.5 * numpy.log(last / level + 0.02),
+            0.5 * numpy.log(unit / level) + 1,
+            0.5 * numpy.log(abs(last - recent[:, 1:2]) / unit + 0.03),
+            links["changes"][:, :1] / unit - 1,
+            2 * unit / (last + unit),
+            2 / numpy.sqrt(links["age"]),
+        ]
+    ).astype(numpy.float32)

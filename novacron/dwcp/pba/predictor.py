@@ -1,0 +1,179 @@
+"""Forecasts for the links of a node. Blocking, for one thread at a time, and without a clock."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+import numpy
+
+from novacron.dwcp.pba import bands
+from novacron.dwcp.pba.bands import EXPERTS, LINK, LSTM
+from novacron.dwcp.pba.buckets import Bucket
+from novacron.dwcp.pba.experts import HORIZONS, WINDOW, Array
+from novacron.dwcp.pba.model import Model
+
+_JUDGED_SAMPLES = 1000
+_YOUNG_SECONDS = 10
+# After this long without load, the edges of a band have moved half way to half and double.
+_STALE_SECONDS = 3600.0
+_FIRST, _LAST = numpy.array(HORIZONS).T
+_FROM_NOW = [HORIZONS.index((1, last)) for last in (1, 5, WINDOW)]
+
+
+@dataclass(frozen=True)
+class Forecast:
+    """Bytes a second. Each tuple has six: 1 to 5 s ahead, then the mean of the next 30 s."""
+
+    mean: tuple[float, ...]
+    q10: tuple[float, ...]
+    q50: tuple[float, ...]
+    q90: tuple[float, ...]
+    expert: str
+    why: str
+
+
+@dataclass(frozen=True)
+class Quality:
+    """The last *count* predictions of the next second since the model was changed.
+
+    Losses are mean absolute errors, free of scale. What cannot be known yet is None.
+    """
+
+    model_loss: float | None
+    simple_loss: float | None
+    coverage: float | None
+    count: int
+
+
+@dataclass
+class _Link:
+    state: bytearray = field(default_factory=lambda: bytearray(LINK.itemsize))
+    bucket: Bucket = field(default_factory=Bucket)
+    idle_seconds: float = 0.0
+
+    @property
+    def record(self) -> Array:
+        # Kept as bytes, since numpy joins records field by field, many times slower.
+        return numpy.frombuffer(self.state, LINK)
+
+
+class Predictor:
+    def __init__(self, model: Model | None = None) -> None:
+        self._model = model
+        self._links: dict[str, _Link] = {}
+        self._scores: deque[list[float]] = deque(maxlen=_JUDGED_SAMPLES)
+
+    def use(self, model: Model | None) -> None:
+        """From the next sample on, predict with *model*, or with the simple experts alone."""
+        self._model = model
+        self._scores.clear()
+        for link in self._links.values():
+            bands.change_model(link.record)
+
+    def observe(self, rates: Mapping[str, float]) -> dict[str, Forecast]:
+        """Take in one second under load of each link, in bytes a second.
+
+        Raises:
+          ValueError: a rate is negative or not finite. No link has changed.
+        """
+        for name, rate in rates.items():
+            if not 0 <= rate < math.inf:
+                raise ValueError(f"the rate of the link {name} is {rate}, not zero or more bytes")
+        if not rates:
+            return {}
+        self._links.update({name: _Link() for name in rates if name not in self._links})
+        states = bytearray().join(self._links[name].state for name in rates)
+        batch = numpy.frombuffer(states, LINK)
+        bands.advance(batch, numpy.array(list(rates.values()), float), self._model)
+        scores = numpy.column_stack([batch["errors"], batch["covered"]])
+        self._scores.extend(scores[batch["served"] > 1].tolist())
+        for at, (name, rate) in enumerate(rates.items()):
+            link = self._links[name]
+            link.state = states[at * LINK.itemsize : (at + 1) * LINK.itemsize]
+            link.bucket.observe(rate)
+            link.idle_seconds = 0.0
+        return {name: self._forecast(self._links[name]) for name in rates}
+
+    def idle(self, link: str, seconds: float) -> None:
+        """*seconds* more have passed without load: the band widens, a token bucket refills."""
+        if link in self._links and seconds > 0:
+            self._links[link].idle_seconds += seconds
+            self._links[link].bucket.idle(seconds)
+
+    def forget(self, link: str) -> None:
+        self._links.pop(link, None)
+
+    def forecast(self, link: str) -> Forecast | None:
+        return self._forecast(self._links[link]) if link in self._links else None
+
+    def transfer_time(self, link: str, size: float) -> tuple[float, float, float] | None:
+        """The 10, 50 and 90 % quantiles of the seconds that *size* bytes take.
+
+        None for a link that has no samples or is expected to carry nothing.
+        """
+        if link not in self._links:
+            return None
+        known = self._links[link]
+        rates = _rates(known)[1:, _FROM_NOW]
+        if rates[1, -1] < 1:
+            return None
+        # An outage ends, though the band of the next 30 s may reach down to nothing.
+        rates = numpy.maximum(rates, 0.05 * rates[1, -1])
+        low, median, high = sorted(_seconds(size, row, known.bucket) for row in rates)
+        return low, median, high
+
+    def quality(self) -> Quality:
+        if not self._scores:
+            return Quality(None, None, None, 0)
+        *simple, learned, coverage = numpy.mean(self._scores, axis=0).tolist()
+        return Quality(learned if self._model else None, min(simple), coverage, len(self._scores))
+
+    def _forecast(self, link: _Link) -> Forecast:
+        record, rates = link.record[0], _rates(link)
+        if record["age"] < _YOUNG_SECONDS:
+            why = f"only {record['age']} s of samples"
+        elif record["expert"] == LSTM:
+            why = "no simple expert did clearly better lately"
+        else:
+            why = "least error lately" + ("" if self._model else "; no model in use")
+        left = link.bucket.seconds_left(rates[2, 0])
+        if link.bucket.throttled and not link.idle_seconds:
+            why += "; at the refill rate of a token bucket"
+        elif left is not None:
+            fast = ((left - _FIRST + 1) / (_LAST - _FIRST + 1)).clip(0, 1)
+            rates = fast * rates + (1 - fast) * numpy.minimum(rates, link.bucket.low)
+            why += f"; token bucket empty after {left:.0f} s of load"
+        if link.idle_seconds >= WINDOW:
+            why += f"; no load for {link.idle_seconds:.0f} s"
+        mean, q10, q50, q90 = map(tuple, rates[:, :6].tolist())
+        return Forecast(mean, q10, q50, q90, EXPERTS[record["expert"]], why)
+
+
+def _rates(link: _Link) -> Array:
+    """The forecast while tokens last, by head and horizon."""
+    rates: Array = link.record["forecast"][0].copy()
+    if link.idle_seconds:
+        # What set the last second apart has passed.
+        passed = min(link.idle_seconds / WINDOW, 1.0)
+        rates += passed * (rates[:, _FROM_NOW[-1:]] - rates)
+        if link.bucket.throttled:
+            # The lower edge stays, since a drop may have had another cause.
+            rates[[0, 2, 3]] = numpy.maximum(rates[[0, 2, 3]], link.bucket.high)
+        doubt = 1 + link.idle_seconds / (link.idle_seconds + _STALE_SECONDS)
+        rates[1] /= doubt
+        rates[3] *= doubt
+    return rates
+
+
+def _seconds(size: float, rates: Array, bucket: Bucket) -> float:
+    """The time for *size* bytes at these mean *rates* of the next 1, 5 and 30 s."""
+    sent = numpy.maximum.accumulate(rates * _LAST[_FROM_NOW])
+    seconds = float(numpy.interp(size, [0, *sent], [0, *_LAST[_FROM_NOW]]))
+    seconds += float(max(size - sent[-1], 0) / rates[-1])
+    left = bucket.seconds_left(size / seconds) if seconds else None
+    if left is None or left >= seconds:
+        return seconds
+    return left + size * (1 - left / seconds) / bucket.low

@@ -1,0 +1,138 @@
+"""Recorded rates of links, in the formats of public data sets, told apart by their content.
+
+Measurements within one second are averaged. A second without any is left out, as an idle second is
+on a node: filling it in would invent samples that are easy to predict.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy
+
+from novacron import text
+from novacron.dwcp.pba.experts import Array
+
+FORMATS = (
+    "iperf3 logs, rows of 'value,Mbits/sec', rows of 'seconds Mbit/s', NYU-METS multivariate,"
+    " G-NetTrack and Mahimahi"
+)
+LARGEST_FILE = 64 * 2**20
+_BYTES = {"": 1 / 8, "k": 1e3 / 8, "m": 1e6 / 8, "g": 1e9 / 8}
+_NUMBER = r"\d{1,20}(?:\.\d*)?(?:e[-+]?\d{1,2})?"
+_IPERF = re.compile(rf"\[ *(\w+)\] +({_NUMBER})- *({_NUMBER}) +sec .* ({_NUMBER}) ([kmg]?)bits/sec")
+_WITH_UNIT = re.compile(rf"({_NUMBER})[,;\s]+([kmg]?)bits?/s")
+_NUMBERS = re.compile(rf"{_NUMBER}(?:[,;\s]+-?{_NUMBER})*")
+_SEPARATOR = re.compile(r"\s*[,;\t]\s*| +")
+_PACKET_BYTES = 1500
+_DAY_MS = 86_400_000
+
+
+@dataclass(frozen=True)
+class Trace:
+    name: str
+    format: str
+    rates: Array  # bytes a second
+
+
+def digest(rates: Array) -> str:
+    """Names samples whatever file they came in, so that a card can say what a model has seen."""
+    return hashlib.sha256(numpy.rint(rates).astype("<f8").tobytes()).hexdigest()[:16]
+
+
+def read_traces(path: Path) -> list[Trace]:
+    """The trace in the file *path*, or all below the directory; other files are passed over.
+
+    Raises:
+      OSError: a file cannot be read.
+      ValueError: there is no trace.
+    """
+    traces = []
+    for name, file in files(path).items():
+        kind, rates = _parse(read_lines(file))
+        if len(rates) > 1:
+            traces.append(Trace(name, kind, numpy.asarray(rates, float)))
+    if not traces:
+        raise ValueError(
+            f"{path} holds no trace of a link; known are {FORMATS},"
+            f" in files of up to {text.readable(LARGEST_FILE)}"
+        )
+    return traces
+
+
+def files(path: Path) -> dict[str, Path]:
+    if not path.is_dir():
+        return {path.name: path}
+    return {str(file.relative_to(path)): file for file in sorted(path.rglob("*")) if file.is_file()}
+
+
+def read_lines(file: Path) -> list[str]:
+    """The lines that are not empty, in lower case, without quotes and empty cells at their ends."""
+    if file.stat().st_size > LARGEST_FILE:
+        return []
+    content = text.as_utf8(file.read_bytes()).decode(errors="replace").lower().replace('"', "")
+    return [kept for line in content.splitlines() if (kept := line.strip().rstrip(",; \t"))]
+
+
+def _parse(lines: list[str]) -> tuple[str, Sequence[float] | Array]:
+    if lines and {"timestamp", "dl_bitrate"} <= set(_SEPARATOR.split(lines[0])):
+        return "g-nettrack", _nettrack(lines)
+    if reports := [match.groups() for line in lines if (match := _IPERF.match(line))]:
+        return "iperf3", _iperf(reports)
+    pairs = [match.groups() for line in lines if (match := _WITH_UNIT.match(line))]
+    if 2 * len(pairs) > len(lines):
+        return "value-unit", [float(value) * _BYTES[unit] for value, unit in pairs]
+    rows = [_SEPARATOR.split(line) for line in lines if _NUMBERS.fullmatch(line)]
+    rows = [row for row in rows if len(row) == len(rows[len(rows) // 2]) and all(row)]
+    return _table(numpy.array(rows, float)) if 2 * len(rows) > len(lines) else ("", [])
+
+
+def _table(table: Array) -> tuple[str, Sequence[float] | Array]:
+    first, columns = table[:, 0], table.shape[1]
+    rising = (numpy.diff(first) < 0).mean() < 0.05 if len(first) > 1 else False
+    if columns == 8 and not rising:
+        return "multivariate", first * _BYTES["m"]
+    # A second column that only counts up makes a table of codes, not of rates.
+    if columns == 2 and rising and table.min() >= 0 and (numpy.diff(table[:, 1]) != 1).any():
+        return "time-rate", _by_second(first // 1, table[:, 1] * _BYTES["m"])
+    if columns == 1 and rising and first.max() < _DAY_MS:
+        # The last second is not whole.
+        return "mahimahi", numpy.bincount((first // 1000).astype(int))[:-1] * _PACKET_BYTES
+    return "", []
+
+
+def _iperf(reports: Sequence[Sequence[str]]) -> Array:
+    sums = [report for report in reports if report[0] == "sum"]
+    seconds, rates, reached = [], [], 0.0
+    for _, start, end, value, unit in sums or reports:
+        # The totals at the end of a run start over, and span it all.
+        if float(start) >= reached or float(end) < reached / 2:
+            seconds.append(float(start) // 1)
+            rates.append(float(value) * _BYTES[unit])
+            reached = float(end)
+    return _by_second(numpy.array(seconds), numpy.array(rates))
+
+
+def _nettrack(lines: list[str]) -> Array:
+    names, *cells = ([cell.strip() for cell in re.split("[,;\t]", line)] for line in lines)
+    rows = [dict(zip(names, row, strict=False)) for row in cells]
+    loaded = [
+        row
+        for row in rows
+        if row.get("state") != "i" and re.fullmatch(_NUMBER, row.get("dl_bitrate", ""))
+    ]
+    return _by_second(
+        numpy.array([row.get("timestamp") for row in loaded]),
+        numpy.array([float(row["dl_bitrate"]) * _BYTES["k"] for row in loaded]),
+    )
+
+
+def _by_second(seconds: Array, rates: Array) -> Array:
+    if not len(rates):
+        return rates
+    groups = numpy.concatenate([[0], (seconds[1:] != seconds[:-1]).cumsum()])
+    return numpy.bincount(groups, rates) / numpy.bincount(groups)

@@ -1,0 +1,208 @@
+"""Training of the bandwidth model: truncated backpropagation through time, with Adam.
+
+The same series and seed give the same weights with the same numpy on the same kind of processor.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+
+import numpy
+
+from novacron.dwcp.pba import bands, experts
+from novacron.dwcp.pba.experts import FEATURES, HORIZONS, Array
+from novacron.dwcp.pba.model import HEADS, HIDDEN, QUANTILES, SHAPES, Model
+
+SHORTEST_SERIES = 20
+FEWEST_SAMPLES = 200
+EPOCHS = 30
+
+_PIECE = 1500  # long series are cut, so that their pieces can be replayed side by side
+_LANES, _UNROLLED = 64, 24
+_RATE, _DECAY = 0.006, 0.15
+_LEVELS = numpy.array(QUANTILES, numpy.float32)[:, None]
+# Plans rest on the median, and rates are set anew every second.
+_IMPORTANCE = numpy.outer([0.15, 1, 2, 1], [4, 0.5, 0.3, 0.3, 0.5, 0.4, 0.5]).astype(numpy.float32)
+_HUBER = 5.0
+
+
+def learned_length(length: int) -> int:
+    """How many samples at the beginning of a series `train` learns from. The rest judges."""
+    return length * 4 // 5 if length >= SHORTEST_SERIES else 0
+
+
+def train(
+    series: Iterable[Sequence[float] | Array],
+    *,
+    seed: int = 0,
+    progress: Callable[[float], None] | None = None,
+    epochs: int = EPOCHS,
+) -> tuple[Model, dict[str, float]]:
+    """A model of the first four fifths of each of *series*, and its figures on the last fifths.
+
+    *progress* is called with the share that is done, and may raise to stop the training.
+
+    Raises:
+      ValueError: there are too few samples, or one is no rate.
+    """
+    usable = [numpy.asarray(rates, float) for rates in series if learned_length(len(rates))]
+    if (count := sum(map(len, usable))) < FEWEST_SAMPLES:
+        raise ValueError(
+            f"training takes {FEWEST_SAMPLES} seconds of links under load, in series of"
+            f" {SHORTEST_SERIES} or more, and there are {count}"
+        )
+    if not all(numpy.isfinite(rates).all() and rates.min() >= 0 for rates in usable):
+        raise ValueError("a sample is negative or not finite")
+    examples = _examples([rates[: learned_length(len(rates))] for rates in usable])
+    model = _fit(examples, numpy.random.default_rng(seed), epochs, progress)
+    return model, {"samples": len(examples[0]), **judge(model, usable)}
+
+
+def judge(model: Model, series: Sequence[Array]) -> dict[str, float]:
+    """How *model* alone, without the gate, predicts the next second of the last fifths."""
+
+    def step(links: Array, rates: Array) -> Array:
+        bands.advance(links, rates, model)
+        return numpy.column_stack([links["errors"], links["covered"]])
+
+    warm_up = 200
+    pieces, skipped = [], []
+    for rates in series:
+        for start in range(learned_length(len(rates)), len(rates), _PIECE):
+            pieces.append(rates[max(start - warm_up, 0) : start + _PIECE])
+            skipped.append(min(start, warm_up))
+    replayed = zip(bands.replay(pieces, step), skipped, strict=True)
+    scores = numpy.concatenate([rows[skip:] for rows, skip in replayed])
+    last, ewma, ar, learned, coverage = (scores.mean(axis=0) + 1e-9).tolist()
+    return {
+        "judged_samples": len(scores),
+        "mae_to_ar10": round(learned / ar, 4),
+        "mae_to_ewma": round(learned / ewma, 4),
+        "mae_to_simple": round(learned / min(last, ewma, ar), 4),
+        "coverage": round(coverage, 4),
+    }
+
+
+def _examples(series: Sequence[Array]) -> list[Array]:
+    """By second: features, the AR's errors, their weights, and whether it continues a series."""
+
+    def step(links: Array, rates: Array) -> Array:
+        experts.learn(links, rates)
+        base, unit = experts.predict(links)[:, -1], experts.spread(links)
+        return numpy.column_stack([experts.features(links, base, unit), base, unit])
+
+    pieces = [
+        piece
+        for rates in series
+        for piece in numpy.array_split(rates, math.ceil(len(rates) / _PIECE))
+    ]
+    first, last = numpy.array(HORIZONS).T
+    found = []
+    for rates, rows in zip(pieces, bands.replay(pieces, step), strict=True):
+        features, base, unit = numpy.split(rows, [FEATURES, -1], axis=1)
+        now, sums = numpy.arange(len(rates))[:, None], rates.cumsum()
+        sent = sums.take(now + last, mode="clip") - sums.take(now + first - 1, mode="clip")
+        # Within a piece an error counts by its bytes; between pieces, speed does not count.
+        weights = (now + last < len(rates)) * numpy.minimum(unit / unit.mean(), 5)
+        found.append((features, (sent / (last - first + 1) - base) / unit, weights, now > 0))
+    return [numpy.concatenate(column, dtype=numpy.float32) for column in zip(*found, strict=True)]
+
+
+def initial_weights(random: numpy.random.Generator) -> dict[str, Array]:
+    """Those of a model that agrees with the AR, and has a band around it."""
+    weights = {name: numpy.zeros(shape, numpy.float32) for name, shape in SHAPES.items()}
+    weights["gates"][:] = random.normal(0, 0.1, SHAPES["gates"])
+    weights["gate_bias"][HIDDEN : 2 * HIDDEN] = numpy.linspace(-0.5, 1.5, HIDDEN)
+    weights["head_bias"][:] = numpy.repeat([0, -1.5, 0, 1.5], HEADS[1])
+    return weights
+
+
+def _fit(
+    examples: Sequence[Array],
+    random: numpy.random.Generator,
+    epochs: int,
+    progress: Callable[[float], None] | None,
+) -> Model:
+    weights = initial_weights(random)
+    moments = {name: numpy.zeros((2, *shape), numpy.float32) for name, shape in SHAPES.items()}
+    count = len(examples[0])
+    steps = epochs * math.ceil(count / (_LANES * _UNROLLED))
+    places = random.integers(count, size=_LANES)
+    memory = numpy.zeros((2, _LANES, HIDDEN), numpy.float32)
+    for step in range(1, steps + 1):
+        at = (places + numpy.arange(_UNROLLED)[:, None]) % count
+        slopes = gradients(weights, memory, *(column[at] for column in examples))
+        rate = _RATE * (1 - (step - 1) / steps)
+        for name, slope in slopes.items():
+            mean, square = moments[name]
+            mean += 0.1 * (slope - mean)
+            square += 0.01 * (slope**2 - square)
+            move = mean / (1 - 0.9**step) / (numpy.sqrt(square / (1 - 0.99**step)) + 1e-8)
+            weights[name] -= rate * (move + (_DECAY * weights[name] if slope.ndim > 1 else 0))
+        # Some lanes start elsewhere without memory, as a link does when its model is changed.
+        moved = random.random(_LANES) < 0.1
+        places = numpy.where(moved, random.integers(count, size=_LANES), places + _UNROLLED)
+        memory[:, moved] = 0
+        if progress is not None and (step % 20 == 0 or step == steps):
+            progress(step / steps)
+    return Model(weights)
+
+
+def _loss_slopes(errors: Array) -> Array:
+    """Of Huber's loss for the mean, and of the pinball loss for the quantiles."""
+    slopes: Array = errors.clip(-_HUBER, _HUBER)
+    slopes[..., 1:, :] = (errors[..., 1:, :] > 0) - _LEVELS
+    slopes *= _IMPORTANCE
+    return slopes
+
+
+def gradients(
+    weights: dict[str, Array],
+    memory: Array,
+    features: Array,
+    targets: Array,
+    counts: Array,
+    continues: Array,
+) -> dict[str, Array]:
+    """Of the summed loss of examples by second and lane. *memory* is carried past them."""
+    model, tape = Model(weights), []
+    hidden, cell = memory
+    before, after = numpy.empty((2, len(features), *hidden.shape), hidden.dtype)
+    for second, kept in enumerate(continues):
+        before[second], old = hidden * kept, cell * kept
+        hidden, cell, gates = model.step(features[second], before[second], old)
+        after[second] = hidden
+        tape.append((old, numpy.tanh(cell), gates))
+    memory[:] = hidden, cell
+
+    errors = model.corrections(features, after) - targets[:, :, None]
+    d_heads = (_loss_slopes(errors) * counts[:, :, None]).reshape(*features.shape[:2], -1)
+    d_after = d_heads @ weights["heads"][FEATURES:].T
+    d_gates = numpy.empty((*features.shape[:2], 4 * HIDDEN), hidden.dtype)
+    d_hidden = d_cell = numpy.zeros_like(hidden)
+    for second in reversed(range(len(features))):
+        old, squashed, gates = tape[second]
+        d_hidden = d_hidden + d_after[second]
+        d_cell = d_cell + d_hidden * gates[2] * (1 - squashed**2)
+        slope = 2 * gates[:3] * (1 - gates[:3])
+        parts = [
+            d_cell * gates[3] * slope[0],
+            d_cell * old * slope[1],
+            d_hidden * squashed * slope[2],
+            d_cell * gates[0] * (1 - gates[3] ** 2),
+        ]
+        numpy.concatenate(parts, axis=1, out=d_gates[second])
+        d_hidden = d_gates[second] @ weights["gates"][FEATURES:].T * continues[second]
+        d_cell = d_cell * gates[1] * continues[second]
+
+    def of_matrix(states: Array, slopes: Array) -> Array:
+        inputs = numpy.concatenate([features, states], axis=2)
+        return numpy.tensordot(inputs, slopes, ([0, 1], [0, 1]))
+
+    return {
+        "gates": of_matrix(before, d_gates),
+        "gate_bias": d_gates.sum(axis=(0, 1)),
+        "heads": of_matrix(after, d_heads),
+        "head_bias": d_heads.sum(axis=(0, 1)),
+    }
