@@ -9,6 +9,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
@@ -96,7 +97,7 @@ class Outlook:
             began = time.perf_counter()
             forecasts = predictor.observe(rates)
             latency = {"latency_seconds": time.perf_counter() - began}
-            return forecasts, predictor.quality()._asdict() | latency
+            return forecasts, asdict(predictor.quality()) | latency
 
         forecasts, self.quality = await self._ask(work)
         for peer, rate in rates.items():
