@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -51,6 +52,15 @@ def between(low: str, high: str) -> str:
     if low == high:
         return low
     return f"{number if unit == high.partition(' ')[2] and ' ' not in unit else low} to {high}"
+
+
+def span(low: float, high: float | None) -> str:
+    """How long something will take, in whole seconds that enclose it; *high* None: nobody knows."""
+    first = f"{int(low)} s" if low < 60 else seconds(low)
+    if high is None:
+        return f"{first} or more" if low >= 1 else "an unknown time"
+    last = f"{math.ceil(high)} s" if high < 59 else seconds(math.ceil(high))
+    return between(first, last) if low >= 1 else f"up to {last}"
 
 
 def fraction(view: View) -> float:

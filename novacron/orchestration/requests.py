@@ -239,6 +239,16 @@ class MigrateVm(OfVm):
         0, ge=0, lt=2**53, description="Most bytes a second for its memory; 0: no limit."
     )
     offline: bool = Field(False, description="Whether one that runs is shut down for it.")
+    deadline_seconds: float | None = Field(
+        None,
+        gt=0,
+        le=366 * 86400,
+        description="Seconds in which it is to be there: others on its link make room. Refused where "
+        "that cannot be done; one that is late goes on.",
+    )
+    floor_bps: int = Field(
+        0, ge=0, lt=2**53, description="Bytes a second that others on its link leave to it."
+    )
 
 
 class Rebalance(Request):

@@ -77,6 +77,8 @@ class Line:
     def answer(self, method, handler):
         self.methods[method] = handler
 
+    pba = None
+
     async def open_stream(self, node, service, window_bytes=0):
         handler = self._other(node).services[service]
         self.board.look(service.rpartition(".")[0], "stream")

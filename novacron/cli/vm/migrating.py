@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -10,9 +11,10 @@ from typing import Any
 from novacron.cli.actions import add_node_action, add_task_options, part
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.following import ENDED, FAILED, Task, Work
-from novacron.cli.progress import seconds, size
+from novacron.cli.progress import seconds, size, span
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.tables import as_json, cell
+from novacron.cli.times import coming
 from novacron.cli.transfer_arguments import rate
 from novacron.text import seconds as seconds_of
 
@@ -32,6 +34,7 @@ def register(actions: Subparsers) -> None:
                 "novacron vm migrate web --to node-b --dry-run",
                 "whether it fits, and how long it takes",
             ),
+            ("novacron vm migrate web --to node-b --by 18:00", "others on the link make room"),
             ("novacron vm migrate web --cancel", "leave it where it is"),
         ],
     )
@@ -54,6 +57,18 @@ def register(actions: Subparsers) -> None:
         metavar="RATE",
         help="most for their memory: 1G, 800Mbit",
     )
+    migrate.add_argument(
+        "--by",
+        type=coming,
+        metavar="TIME",
+        help="when they are to be there: 18:00, 10m; others on the link make room",
+    )
+    migrate.add_argument(
+        "--floor",
+        type=rate,
+        metavar="RATE",
+        help="what others on the link leave to each at least: 20M, 200Mbit",
+    )
     migrate.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
     migrate.add_argument("--cancel", action="store_true", help="end a move that is under way")
     add_task_options(migrate)
@@ -74,17 +89,24 @@ def migrate_vms(args: argparse.Namespace) -> int:
         raise ArgumentError(
             "no node is named", remedy="give one with --to; `novacron nodes` lists them"
         )
-    options = {"max_downtime": args.max_downtime, "limit_bps": args.limit}
+    if args.limit and args.floor and args.floor > args.limit:
+        raise ArgumentError("the floor is above the limit", remedy="lower --floor or raise --limit")
+    options = {"max_downtime": args.max_downtime, "limit_bps": args.limit, "floor_bps": args.floor}
     body = {"to": args.to, "offline": args.offline}
     body |= {name: value for name, value in options.items() if value is not None}
     if args.dry_run:
         return _plan(args, body)
 
     def start(name: str, client: NodeClient) -> Any:
-        return client.post(f"vms/{part(name)}/migrate", body)
+        return client.post(f"vms/{part(name)}/migrate", body | _deadline(args))
 
     with Work(args) as work:
         return work.carry_out([partial(start, name) for name in args.names], moved, several=True)
+
+
+def _deadline(args: argparse.Namespace) -> dict[str, float]:
+    """From now: the node's clock may differ from this one."""
+    return {} if args.by is None else {"deadline_seconds": max(0.001, args.by - time.time())}
 
 
 def moved(task: Task) -> str:
@@ -95,12 +117,30 @@ def moved(task: Task) -> str:
     )
     if "downtime_seconds" in result:
         text += f"; it stood still for {result['downtime_seconds'] * 1000:.0f} ms"
+    if "promise" in result:
+        text += f"\n  {_came(result['promise'])}"
     return text
+
+
+def _came(promise: Mapping[str, Any]) -> str:
+    parts = []
+    if promise["seconds_low"] is not None:
+        word = "promised" if promise["promised"] else "not promised, but expected"
+        parts.append(f"{word} in {span(promise['seconds_low'], promise['seconds_high'])}")
+    if (early := promise["early_seconds"]) is not None:
+        parts.append(f"{seconds(abs(early))} {'before' if early >= 0 else 'AFTER'} its deadline")
+    if promise["floor_bps"]:
+        parts.append(
+            f"{size(promise['rate_bps'])}/s, with a floor of {size(promise['floor_bps'])}/s"
+        )
+    return "; ".join(parts)
 
 
 def _plan(args: argparse.Namespace, body: dict[str, Any]) -> int:
     client = client_for(args)
-    plans = [client.post(f"vms/{part(name)}/migrate/plan", body) for name in args.names]
+    plans = [
+        client.post(f"vms/{part(name)}/migrate/plan", body | _deadline(args)) for name in args.names
+    ]
     if args.json:
         print(as_json({"plans": plans}))
         return 0
@@ -114,7 +154,10 @@ def _show(plan: Mapping[str, Any]) -> None:
     verb = "can" if plan["fits"] else "cannot"
     text = f"{cell(plan['vm'])} {verb} go to {cell(plan['node'])} {how}"
     if plan["seconds"] is not None:
-        text += f", in about {seconds(plan['seconds'])}"
+        if plan.get("seconds_low") is None:  # a node of an older release
+            text += f", in about {seconds(plan['seconds'])}"
+        else:
+            text += f", in {span(plan['seconds_low'], plan['seconds_high'])}"
         if plan["live"]:
             text += f", and would stand still for about {seconds(plan['downtime_seconds'])}"
     print(text)
@@ -125,11 +168,20 @@ def _show(plan: Mapping[str, Any]) -> None:
     rows.append(("to send", sent or "nothing"))
     if plan["link_bytes_per_second"] is not None:
         link = f"{size(plan['link_bytes_per_second'])}/s"
+        if "link_predicted" in plan:
+            link += ", predicted" if plan["link_predicted"] else ", tried for a moment"
         if plan["live"]:
             link += f"; the guest writes {size(plan['written_bytes_per_second'])}/s to its memory"
             if plan["seconds"] is None:
                 link += ": it will be slowed down until that fits, or stay here"
         rows.append(("link", link))
+    if plan.get("promised") is not None:
+        said = (
+            "yes, also if the link is slow"
+            if plan["promised"]
+            else "NO, the link may not give that"
+        )
+        rows.append(("promised", said))
     for name, said in rows:
         print(f"  {cell(name):<10} {cell(said)}")
 

@@ -106,11 +106,17 @@ class MoveFlow(Flow):
         self._streams: dict[Moving, int] = {}
         """And what each had sent when it was last held."""
         self._closing = False
+        self._began = 0.0
         super().__init__(peer, name, deadline_at, floor_bps)
 
     def add(self, stream: Moving) -> None:
+        self._began = self._began or time.monotonic()
         self._streams[stream] = 0
         stream.limit(self.held_bps)
+
+    def mean_bps(self) -> float:
+        """Since its first stream was opened."""
+        return self.sent_bytes() / max(time.monotonic() - self._began, 1e-3)
 
     def close_in(self) -> None:
         """Hold it no more: from here on a lower rate would slow its guest down, or keep it standing."""

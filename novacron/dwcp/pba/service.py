@@ -188,7 +188,10 @@ class Pba:
             link: self._gauges.get(link) or Gauge(trio.current_time(), link.statistics())
             for link in self._links()
         }
-        busy = {*self._flows(), *(peer for peer, one in self._samples.items() if one.rate > SENDING)}
+        busy = {
+            *self._flows(),
+            *(peer for peer, one in self._samples.items() if one.rate > SENDING),
+        }
         sending = [link for link in gauges if link.peer in busy]
         for look in range(1 if sending else LOOKS, LOOKS + 1):
             await trio.sleep_until(began + look / LOOKS)
@@ -214,7 +217,11 @@ class Pba:
             if known is not None and self._is_fresh(peer, 1):
                 low, median = known.planned_on
             limits = self._allocators[peer].limits(
-                [flow.claim() for flow in flows], low, median, used=sample.rate, loaded=sample.loaded
+                [flow.claim() for flow in flows],
+                low,
+                median,
+                used=sample.rate,
+                loaded=sample.loaded,
             )
             for flow, limit in zip(flows, limits, strict=True):
                 flow.measure(seconds)
@@ -231,13 +238,17 @@ class Pba:
         for flow in before.values():
             flow.hold(0)
         found: dict[str, list[Flow]] = {}
-        for flow in sorted((*self._sent.values(), *self._moves.values()), key=lambda one: one.since):
+        for flow in sorted(
+            (*self._sent.values(), *self._moves.values()), key=lambda one: one.since
+        ):
             found.setdefault(flow.peer, []).append(flow)
         return found
 
     def _is_fresh(self, peer: str, count: int) -> bool:
         points = self._outlook.recent.get(peer)
-        return points is not None and len(points) >= count and time.time() - points[-count].at < FRESH
+        return (
+            points is not None and len(points) >= count and time.time() - points[-count].at < FRESH
+        )
 
 
 def _described(known: Prediction | None) -> JsonObject:

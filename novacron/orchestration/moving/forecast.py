@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import zlib
 
 import trio
 
+from novacron.dwcp.pba.outlook import Band
 from novacron.orchestration.moving.peers import Peers
 from novacron.record import Record
 from novacron.units import KIB, MIB
@@ -25,6 +28,34 @@ BEGIN = 2.0
 """Seconds until everything is prepared at the other node."""
 SWITCH = 0.1
 """Seconds that a guest stands still for besides the last of its memory."""
+TRIAL = 5.5
+"""Seconds of load that give a link its first samples."""
+ENDLESS = 1 << 50
+DOUBT = 1.5
+"""By which factor a link may differ from what a moment of sending showed."""
+PIECES, PIECE = 512, 12 * KIB
+"""Three pages, so that the pieces do not all lie alike in blocks of a power of two."""
+
+
+class Case(Record):
+    """What a move depends on besides its link."""
+
+    begin: float
+    """Seconds before the first byte and after the last."""
+    packed: float
+    """Bytes on the wire for one that :func:`packed_size` expects."""
+    written: float
+    """Part of what the guest writes that is sent: a page that changes little travels as a difference."""
+    pages_per_second: float
+    """Bytes of memory that the hosts get through, however fast the link."""
+
+
+CASES = (
+    Case(0.2, 0.85, 0.0, 4096 * MIB),
+    Case(1.0, 1.0, 0.5, 1024 * MIB),
+    Case(BEGIN, 1.1, 1.0, 256 * MIB),
+)
+"""The good, the likely and the bad one."""
 
 
 class Forecast(Record):
@@ -53,6 +84,72 @@ def forecast(
     # What is written during a round is sent in the next one.
     last = min(downtime * FIRST_DOWNTIME, again * memory / per_second)
     return Forecast(seconds + memory / per_second / (1 - again), last + SWITCH)
+
+
+class Load(Record):
+    """What a move has to send, in bytes."""
+
+    files: int
+    memory: int
+    """That a running guest has in use; 0: it does not run."""
+    packed: int
+    """What that comes to on the wire."""
+
+    @property
+    def size(self) -> int:
+        return self.files + self.packed
+
+
+def duration(
+    load: Load, rate: Band, *, written: float = 0.0, limit: int = 0
+) -> tuple[float | None, ...]:
+    """Seconds at best, most likely and at worst; each None where it may never end by itself. Pure.
+
+    Args:
+      rate: bytes a second that the move gets of its link.
+      written: as for :func:`forecast`.
+      limit: most bytes a second for the memory; 0: no limit.
+    """
+    found = []
+    for case, per_second in zip(CASES, reversed(rate), strict=True):
+        shrunk = min(1.0, case.packed * max(load.packed, 1) / max(load.memory, 1))
+        pages = min(min(per_second, limit or per_second) / shrunk, case.pages_per_second)
+        seconds = forecast(load.memory, 0, pages, written * case.written, 0.0).seconds
+        found.append(seconds and seconds - BEGIN + case.begin + load.files / per_second)
+    return tuple(found)
+
+
+async def link_band(peers: Peers, node: str, size: int, *, patient: bool) -> tuple[Band, bool]:
+    """Bytes a second of the link while it carries *size* bytes, and whether that is predicted from its
+    samples. A link without any is tried; *patient*: for long enough to have some, unless the move itself
+    would be over by then."""
+    pba = peers.pba
+    if pba is not None and (band := await pba.rate(node, size)):
+        return band, True
+    rate = await link_rate(peers, node)
+    if pba is not None and patient and size > rate * TRIAL:
+        await _fill(peers, node)
+        if band := await pba.rate(node, size):
+            return band, True
+    return Band(rate / DOUBT, rate, rate * DOUBT), False
+
+
+async def _fill(peers: Peers, node: str) -> None:
+    data = os.urandom(MIB)
+    async with await peers.open_stream(node, SERVICE) as stream:
+        with trio.move_on_after(TRIAL), contextlib.suppress(trio.BrokenResourceError):
+            await stream.send_all(ENDLESS.to_bytes(SIZE, "big"))
+            while True:
+                await stream.send_all(data)
+
+
+def packed_size(memory: int) -> int:
+    """What the file *memory* would come to compressed, going by pieces from all over it. Blocks."""
+    size = os.fstat(memory).st_size
+    step = max(1, size // PIECES // PIECE) * PIECE
+    pieces = (os.pread(memory, PIECE, offset) for offset in range(0, size, step))
+    packed = sum(len(zlib.compress(piece, 1)) for piece in pieces if piece != bytes(PIECE))
+    return packed * step // PIECE
 
 
 async def link_rate(peers: Peers, node: str) -> float:

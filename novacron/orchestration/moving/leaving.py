@@ -15,15 +15,17 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import Remove
 from novacron.dwcp import guest_memory
+from novacron.dwcp.pba.flows import MoveFlow
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.memory import ask as ask_memory
 from novacron.errors import NovaCronError
 from novacron.orchestration.admission import Admission
 from novacron.orchestration.building import Building
 from novacron.orchestration.inventory import Inventory, images_of
-from novacron.orchestration.moving import metrics
+from novacron.orchestration.moving import metrics, promises
 from novacron.orchestration.moving.files import check_files, read_kept, send_image, send_kept
-from novacron.orchestration.moving.foresight import foresee
+from novacron.orchestration.moving.forecast import Load
+from novacron.orchestration.moving.foresight import foresee, load_of
 from novacron.orchestration.moving.offer import KeptFile, Offer
 from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.pace import RoundsPace
@@ -86,6 +88,7 @@ class Leaving:
 
     async def migrate(self, wanted: MigrateVm, caller: str, *, drained: bool = False) -> Task:
         """Move a machine to another node. Raises NovaCronError: it cannot go there; nothing was done."""
+        asked_at = time.time()
         machine, node, offer = await self._offered(wanted)
         try:
             await self._offer_to(node, offer, {"try": True})
@@ -103,6 +106,9 @@ class Leaving:
             "drained": drained,
         }
         terms = wanted.model_dump(include={"max_downtime", "limit_bps", "offline"})
+        if wanted.deadline_seconds or wanted.floor_bps:
+            plan = await self.foresee(wanted, patient=False)
+            terms["promise"] = promises.promise(wanted, plan, asked_at)
         return await self._tasks.submit(
             "vm.migrate", machine.name, arguments | terms, caller=caller, holds=[machine.id]
         )
@@ -114,12 +120,21 @@ class Leaving:
         await self._offer_to(node, offer, {"try": True})
         return node
 
-    async def foresee(self, wanted: MigrateVm) -> JsonObject:
+    async def foresee(self, wanted: MigrateVm, *, patient: bool = True) -> JsonObject:
         """What moving a machine would mean, without doing it: whether it fits, part by part, how much would
         be sent, and how long that would take."""
         machine, node, offer = await self._offered(wanted)
         guest = self._power.guests.get(machine.id) if offer.running else None
-        return await foresee(self._peers, self._hypervisor, wanted, node, offer, guest)
+        return await foresee(
+            self._peers, self._hypervisor, wanted, node, offer, guest, patient=patient
+        )
+
+    async def load(self, wanted: MigrateVm) -> Load:
+        """What moving a machine would send."""
+        machine, node, offer = await self._offered(wanted)
+        answer, _ = await self._offer_to(node, offer, {"try": True, "report": True})
+        guest = self._power.guests.get(machine.id)
+        return await load_of(self._hypervisor, node, offer, answer, guest)
 
     async def _offer_to(
         self, node: Node, offer: Offer, more: JsonObject
@@ -210,7 +225,8 @@ class Leaving:
             arguments = running.task.arguments
             node = Node(arguments["node"], arguments["node_name"])
             async with self._while_it_answers(node) as watching:
-                result = await self._move(running, move, node, watching)
+                with promises.sharing(self._peers, move, running.task) as flow:
+                    result = await self._move(running, move, node, watching, flow)
         except BaseException as exc:
             machine = self._inventory.machines.get(running.task.arguments["id"])
             # Where the other node may have it, that is known when it has answered.
@@ -257,7 +273,7 @@ class Leaving:
             )
 
     async def _move(
-        self, running: Running, id: str, node: Node, watching: trio.CancelScope
+        self, running: Running, id: str, node: Node, watching: trio.CancelScope, flow: MoveFlow
     ) -> JsonObject:
         arguments = running.task.arguments
         machine = self._inventory.machine(arguments["id"])
@@ -318,7 +334,7 @@ class Leaving:
                 await self._power.stop(machine, force=True, within=0)
             else:
                 held = await live_layers.hold(guest)
-                memory = self._sending_memory(running, guest, node, move, terms, indexes)
+                memory = self._sending_memory(running, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
             # Where it may have the machine, only its answer counts.
             watching.cancel()
@@ -332,6 +348,7 @@ class Leaving:
                 result["downtime_seconds"] = round(still, 3)
                 result["memory_seconds"] = round(went_on - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)
+        result |= promises.outcome(running.task, flow)
         await self._building.remove_files(machine, move.shared)
         await running.commit(Remove("machine", machine.id), result=result)
         self._inventory.dropped(machine.id)
@@ -346,6 +363,7 @@ class Leaving:
         move: Move,
         terms: Terms,
         indexes: Sequence[Path],
+        flow: MoveFlow,
     ) -> AsyncIterator[JsonObject]:
         """Within it the guest stands still and all of it is there, its disks as well. What is left to close
         can wait for the guest to go on."""
@@ -353,6 +371,8 @@ class Leaving:
         pace = RoundsPace()
 
         def tell(rounds: Rounds) -> None:
+            if rounds.number > 1:
+                flow.close_in()
             speed = pace.look(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
             done = rounds.total_bytes - rounds.remaining_bytes
             text = f"sending its memory, round {rounds.number}"

@@ -13,6 +13,7 @@ from novacron.component import JsonObject
 from novacron.dwcp import Dwcp
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream, StreamHandler
 from novacron.dwcp.amst.transfers.transfers import Transfers
+from novacron.dwcp.pba.service import Pba
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import RequestFailedError
@@ -62,6 +63,11 @@ Answer = Callable[[str, JsonObject], Awaitable[JsonObject]]
 
 class Peers(Protocol):
     """Errors of the other node are raised here as its own would be."""
+
+    @property
+    def pba(self) -> Pba | None:
+        """What predicts and shares the links to them; None where nothing does."""
+        ...
 
     async def find(self, reference: str) -> Node:
         """Raises NetworkError or VmNotFoundError: there is no such node, or it cannot be reached."""
@@ -188,7 +194,14 @@ class NodePeers:
         ]
 
     async def open_stream(self, node: str, service: str, window_bytes: int = WINDOW) -> ByteStream:
-        return await self._transfers.open_stream(node, service, window_bytes=window_bytes)
+        stream = await self._transfers.open_stream(node, service, window_bytes=window_bytes)
+        if self.pba is not None:
+            self.pba.attach(stream)
+        return stream
+
+    @property
+    def pba(self) -> Pba | None:
+        return self._dwcp.pba if self._dwcp is not None else None
 
     def serve_streams(self, service: str, handler: StreamHandler) -> None:
         self._transfers.serve_streams(service, handler)

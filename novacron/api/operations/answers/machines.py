@@ -304,6 +304,17 @@ class MovePlan(Answer):
         description="That the move would take. Null also where the guest writes faster than the link carries."
     )
     downtime_seconds: float | None = Field(description="That the guest would stand still.")
+    seconds_low: float | None = Field(None, description="That the move takes at best.")
+    seconds_high: float | None = Field(
+        None, description="At worst; null also where it may not end."
+    )
+    wire_bytes: int = Field(0, description="What all of it is expected to come to, compressed.")
+    link_predicted: bool = Field(
+        False, description="Whether the link is predicted from samples, or was tried for a moment."
+    )
+    promised: bool | None = Field(
+        None, description="Whether deadline and floor hold at worst; null where none was given."
+    )
 
 
 class PlannedMove(Answer):
@@ -312,6 +323,8 @@ class PlannedMove(Answer):
     vm: str
     node: str | None = Field(description="Null: no node can take it.")
     why: str = Field(description="Why none can; else empty.")
+    seconds_low: float | None = Field(None, description="That its move takes at best.")
+    seconds_high: float | None = Field(None, description="At worst, if its guest writes little.")
 
 
 class DrainPlan(Answer):

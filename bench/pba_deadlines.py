@@ -1,0 +1,96 @@
+"""Three transfers on a link from a trace, one of them with a deadline: how often is it kept?
+
+The node's predictor and allocator run second by second; the link is a fluid that is shared by weight
+below the limits they set. The oracle knows the trace, and keeps every deadline that the whole link can.
+The peer is the link shared by weight alone.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Sequence
+from typing import Any
+
+from novacron.dwcp.pba.allocation import Allocator, Claim
+from novacron.dwcp.pba.model import Model
+from novacron.dwcp.pba.outlook import Prediction
+from novacron.dwcp.pba.predictor import Predictor
+from novacron.dwcp.pba.traces import Trace
+
+BEFORE = 30
+"""Seconds of the trace that the predictor sees first."""
+SHORTEST, LONGEST = 20, 120
+"""Seconds to the deadline."""
+DEMAND = (0.1, 1.0)
+"""The size of the transfer, as a part of what the link would carry if it stayed as it was before."""
+WEIGHTS = (16, 4, 1)
+
+
+class Replay:
+    """The first of the three has the deadline; the others never end."""
+
+    def __init__(self, trace: Trace, chance: random.Random) -> None:
+        self.seconds = chance.randint(SHORTEST, min(LONGEST, len(trace.rates) - BEFORE))
+        first = chance.randint(0, len(trace.rates) - BEFORE - self.seconds)
+        self.rates: list[float] = trace.rates[first : first + BEFORE + self.seconds].tolist()
+        self.weights = chance.choices(WEIGHTS, k=3)
+        before = sum(self.rates[:BEFORE]) / BEFORE
+        self.size = self.left = chance.uniform(*DEMAND) * before * self.seconds
+        self.capacity = sum(self.rates[BEFORE:])
+        self.carried = self.others = 0.0
+        self._allocator = Allocator()
+
+    def step(self, second: int, known: Prediction) -> None:
+        """One second, of which only those before it are known."""
+        claims = [Claim(weight) for weight in self.weights]
+        claims[0] = Claim(self.weights[0], self.left, BEFORE + self.seconds - second)
+        limits = self._allocator.limits(
+            claims, *known.planned_on, used=self.rates[second - 1], loaded=True
+        )
+        if second == BEFORE:  # a node notices a new transfer within a second
+            limits = [0, 0, 0]
+        own, *others = _carry(self.rates[second], self.weights, limits)
+        self.left -= own
+        self.others += sum(others)
+        self.carried += self.rates[second]
+
+
+def _carry(rate: float, weights: Sequence[int], limits: Sequence[int]) -> list[float]:
+    got = [float(limit or math.inf) for limit in limits]
+    weight = sum(weights)
+    for index in sorted(range(len(got)), key=lambda index: got[index] / weights[index]):
+        got[index] = min(got[index], rate * weights[index] / weight)
+        rate, weight = rate - got[index], weight - weights[index]
+    return got
+
+
+def measure(
+    traces: Sequence[Trace], model: Model | None, *, seed: int = 0, replays: int = 300
+) -> dict[str, Any] | None:
+    """None where no trace is long enough."""
+    chance = random.Random(seed)
+    usable = [trace for trace in traces if len(trace.rates) >= BEFORE + SHORTEST]
+    drawn = [Replay(chance.choice(usable), chance) for _ in range(replays if usable else 0)]
+    possible = [one for one in drawn if 0 < one.size <= one.capacity]
+    if not possible:
+        return None
+    predictor = Predictor(model)
+    for second in range(1, BEFORE + LONGEST):
+        going = {
+            str(n): one
+            for n, one in enumerate(possible)
+            if one.left > 0 and second < len(one.rates)
+        }
+        forecasts = predictor.observe({name: one.rates[second - 1] for name, one in going.items()})
+        if second >= BEFORE:
+            for name, one in going.items():
+                one.step(second, Prediction.of(forecasts[name]))
+    by_weight = [one.size <= one.capacity * one.weights[0] / sum(one.weights) for one in possible]
+    return {
+        "replays": replays,
+        "kept_by_oracle": len(possible),
+        "kept": sum(one.left <= 0 for one in possible) / len(possible),
+        "kept_by_weight_alone": sum(by_weight) / len(possible),
+        "left_to_others": sum(one.others / one.carried for one in possible) / len(possible),
+    }
