@@ -16,7 +16,7 @@ from novacron.cli.actions import (
 )
 from novacron.cli.client import client_for
 from novacron.cli.following import FAILED, Task, Work
-from novacron.cli.progress import size
+from novacron.cli.progress import size, span
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, pairs, table
 from novacron.cli.times import clock, coming
@@ -155,18 +155,29 @@ def drain_node(args: argparse.Namespace) -> int:
         if args.json:
             print(as_json(plan))
         else:
-            rows = [[move["vm"], move["node"] or "stays", move["why"]] for move in plan["moves"]]
-            print(
-                table(("vm", "to", "why"), rows, prose=True)
-                if rows
-                else "there is no virtual machine here"
-            )
+            print(_planned(plan["moves"]))
         return 0 if all(move["node"] for move in plan["moves"]) else FAILED
     with Work(args) as work:
         return work.carry_out(
             [lambda client: client.post(_at(args, "node/drain"), body)],
             lambda task: f"{_name(args)} is drained: {_moved(task['result']['moved'])}",
         )
+
+
+def _planned(moves: Sequence[Mapping[str, Any]]) -> str:
+    if not moves:
+        return "there is no virtual machine here"
+    rows = [[move["vm"], move["node"] or "stays", _takes([move]), move["why"]] for move in moves]
+    text = table(("vm", "to", "takes", "why"), rows, prose=True)
+    going = [move for move in moves if move["node"]]
+    total = _takes(going) if len(going) > 1 else None
+    return f"{text}\nall of them: {total}" if total else text
+
+
+def _takes(moves: Sequence[Mapping[str, Any]]) -> str | None:
+    if any(move.get("seconds_high") is None for move in moves):
+        return None
+    return span(*(sum(move[end] for move in moves) for end in ("seconds_low", "seconds_high")))
 
 
 def _moved(names: Sequence[str]) -> str:

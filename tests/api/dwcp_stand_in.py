@@ -8,6 +8,8 @@ from typing import Any
 
 import trio
 
+from novacron.config.schema import DwcpSettings
+from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.paths import Confinement
 from novacron.dwcp.amst.transfers.transfer import (
     ReceiveRequest,
@@ -18,6 +20,7 @@ from novacron.dwcp.amst.transfers.transfer import (
     view_as_dict,
 )
 from novacron.dwcp.errors import TransferUnknownError
+from novacron.dwcp.pba.service import Pba
 
 PEER = "7669cb21-1172-4075-8681-64e18d2a00f6"
 
@@ -96,6 +99,7 @@ class DwcpStandIn:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.pba = Pba(DataDirectory(directory), DwcpSettings, list, list)
         self._confinement = Confinement([directory])
         self.told: list[tuple[Any, ...]] = []
         self.known = [

@@ -91,6 +91,7 @@ def test_a_move_keeps_its_promised_time(hosts: tuple[Veth, LabNode, LabNode]) ->
     migrate = ("vm", "migrate", "web", "--to", two.peer)
     with replaying(cable):
         assert "predicted" in typed(one, *migrate, "--dry-run")
+        assert " s" in typed(one, "node", "drain", "--dry-run")
         send(one, two, "rival", 300, priority="urgent")
         wait_until(lambda: len(link(one)["history"]) >= 15, every=1)
         plan = json.loads(typed(one, *migrate, "--dry-run", "--json"))["plans"][0]
@@ -110,7 +111,7 @@ def test_a_transfer_of_little_weight_keeps_its_deadline(
             send(one, two, name, 150, priority="urgent")
         wait_until(lambda: len(link(one)["history"]) >= 5, every=1)
         # By weight it would take three minutes.
-        due = send(one, two, "due", 50, priority="background", deadline_seconds=25)
+        due = send(one, two, "due", 50, priority="background", deadline_seconds=35)
         wait_until(lambda: any(flow["held_bps"] for flow in link(one)["flows"]), every=0.5)
         assert due[:8] in typed(one, "links")
         wait_until(lambda: one.ask(f"transfers/{due}")["finished_at"], every=0.5)

@@ -2,8 +2,10 @@
 
 import pytest
 
-from novacron.orchestration.moving.forecast import BEGIN, SWITCH, forecast
+from novacron.dwcp.pba.outlook import Band
+from novacron.orchestration.moving.forecast import BEGIN, SWITCH, Load, duration, forecast
 from novacron.orchestration.requests import MigrateVm
+from novacron.vm.errors import VmConflictError
 from tests.orchestration.hosts import MIB, boot_with_disk, create, ended, shell, state
 
 
@@ -30,9 +32,9 @@ async def test_a_busy_guest_is_measured(hosts):
         assert 8 * MIB < plan["disk_bytes"] < 64 * MIB
         assert plan["written_bytes_per_second"] > MIB
         assert plan["link_bytes_per_second"] > plan["written_bytes_per_second"]
-        assert plan["seconds"] > 0
+        assert 0 < plan["seconds_low"] < plan["seconds"]
         assert plan["downtime_seconds"] > 0
-        slow = await a.leaving.foresee(MigrateVm(vm="web", to="b", limit_bps=MIB))
+        slow = await a.leaving.foresee(MigrateVm(vm="web", to="b", limit_bps=MIB // 16))
         assert slow["seconds"] is None
 
 
@@ -57,7 +59,13 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
         plan = await a.leaving.foresee(MigrateVm(vm="db", to="b", offline=True))
         assert wrong(plan).keys() == {"memory"}
         assert (await a.leaving.foresee(MigrateVm(vm="web", to="b")))["fits"]
-        await ended(a, await a.leaving.migrate(MigrateVm(vm="web", to="b"), "test"))
+        with pytest.raises(VmConflictError, match="web cannot be on b in"):
+            await a.leaving.migrate(MigrateVm(vm="web", to="b", deadline_seconds=0.1), "test")
+        task = await a.leaving.migrate(MigrateVm(vm="web", to="b", deadline_seconds=3600), "test")
+        await ended(a, task)
+        promise = (await a.tasks.ended(task.id)).result["promise"]
+        assert promise["promised"]
+        assert 0 < promise["early_seconds"] < 3600
         assert state(b, "web")["state"] == "stopped"
 
 
@@ -74,3 +82,11 @@ def test_what_is_written_meanwhile_is_sent_again(memory, written, seconds, downt
     found = forecast(memory, 0, 100, written, 0.4)
     assert found.seconds == (None if seconds is None else seconds - 1 + BEGIN)
     assert found.downtime_seconds == pytest.approx(downtime)
+
+
+def test_a_range_follows_the_link_the_packed_memory_and_the_limit():
+    load, link = Load(files=1000, memory=4000, packed=1000), Band(50, 100, 200)
+    low, likely, high = duration(load, link)
+    assert low < 10 < 20 < likely < 22 < 40 < high
+    assert duration(load, link, limit=10)[1] == pytest.approx(likely + 90)
+    assert duration(load, link, written=300)[2] is None

@@ -33,12 +33,14 @@ class Transfers(Group):
     async def links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
         """The links that this node sends on: the rate now, the band of the next 30 s, what predicts it
         and why, who shares it, and its last samples."""
+        from novacron.security.access.resources import is_narrowed
+
         network = self._services.network
         names = {one["node_id"]: one["name"] for one in network.nodes()} if network else {}
         links = await self._dwcp.pba.view(request.history)
         for link in links:
             link["name"] = names.get(link["peer"]) or link["peer"][:8]
-            if caller.principal.resources:
+            if is_narrowed(caller.principal.resources):
                 link["flows"] = []
         return {"links": sorted(links, key=lambda link: link["name"])}
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.component import JsonObject
 from novacron.dwcp.pba.allocation import Claim
+from novacron.dwcp.rates import Meter
 
 if TYPE_CHECKING:
     from novacron.dwcp.amst.transfers.sending import Outgoing
@@ -34,7 +35,7 @@ class Flow(ABC):
         self.rate_bps = 0.0
         self.held_bps = 0
         """Its limit for the sake of others; 0: none."""
-        self._counted = self.sent_bytes()
+        self._meter = Meter()
 
     @abstractmethod
     def sent_bytes(self) -> int: ...
@@ -46,10 +47,9 @@ class Flow(ABC):
     def hold(self, rate: int) -> None:
         """Send no faster than this; 0: as fast as its owner allows."""
 
-    def measure(self, seconds: float) -> None:
-        """So long has passed since the last call."""
-        before, self._counted = self._counted, self.sent_bytes()
-        self.rate_bps = max(0, self._counted - before) / seconds
+    def measure(self, now: float) -> None:
+        self._meter.note(now, self.sent_bytes())
+        self.rate_bps = self._meter.rate(now)
 
     def view(self) -> JsonObject:
         names = ("kind", "name", "rate_bps", "held_bps", "floor_bps", "deadline_at")

@@ -170,7 +170,9 @@ class Outlook:
         costs the history and a warning."""
         async with self._file_turn:
             try:
-                if not self._unsaved and not await trio.Path(self._history.path).exists():
+                if not self._unsaved and not await trio.to_thread.run_sync(
+                    self._history.path.exists
+                ):
                     return {}
                 points, self._unsaved = self._unsaved, []
                 if not self._open:

@@ -23,6 +23,8 @@ class Sample(Record):
     """Bytes a second on the wire that the other end acknowledged."""
     loaded: bool
     """The link was the limit."""
+    in_flight: int = 0
+    """Bytes not acknowledged at its end."""
 
 
 class Gauge:
@@ -62,4 +64,4 @@ class Gauge:
             sent = max(0, last.wire_sent_bytes - first.wire_sent_bytes)
             loaded = at_work and last.sent_bytes > first.sent_bytes
         self._begin(now)
-        return Sample(sent / seconds, loaded)
+        return Sample(sent / seconds, loaded, last.in_flight_bytes)

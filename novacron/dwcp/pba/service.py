@@ -117,6 +117,10 @@ class Pba:
         claims = [flow.claim() for flow in self._flows().get(peer, ())]
         return allocate([*claims, claim], rate.low, rate.median)[-1] / rate.median
 
+    def backlog(self, peer: str) -> int:
+        """Bytes that are on their way: no limit takes them back, and what is new waits behind them."""
+        return self._samples.get(peer, _QUIET).in_flight
+
     # For operators -------------------------------------------------------------------------------
 
     async def view(self, history: int) -> list[JsonObject]:
@@ -168,11 +172,11 @@ class Pba:
         while True:
             try:
                 await self._sample(began)
-                before, began = began, trio.current_time()
+                began = trio.current_time()
                 rates = {peer: one.rate for peer, one in self._samples.items() if one.loaded}
                 if rates:
                     await self._outlook.observe(rates)
-                self._share(began - before)
+                self._share(began)
                 failing = False
             except Exception:
                 if not failing:
@@ -207,7 +211,7 @@ class Pba:
                     samples[peer] = one._replace(loaded=True)
         self._samples = samples
 
-    def _share(self, seconds: float) -> None:
+    def _share(self, now: float) -> None:
         by_peer = self._flows()
         self._allocators = {peer: self._allocators.get(peer) or Allocator() for peer in by_peer}
         for peer, flows in by_peer.items():
@@ -216,15 +220,17 @@ class Pba:
             known = self._outlook.predictions.get(peer)
             if known is not None and self._is_fresh(peer, 1):
                 low, median = known.planned_on
+            claims = [flow.claim() for flow in flows]
+            claims = [one._replace(left_bytes=one.left_bytes + sample.in_flight) for one in claims]
             limits = self._allocators[peer].limits(
-                [flow.claim() for flow in flows],
+                claims,
                 low,
                 median,
                 used=sample.rate,
                 loaded=sample.loaded,
             )
             for flow, limit in zip(flows, limits, strict=True):
-                flow.measure(seconds)
+                flow.measure(now)
                 flow.hold(limit)
 
     def _flows(self) -> dict[str, list[Flow]]:

@@ -12,6 +12,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.moving.peers import Node, Peers
+from novacron.orchestration.moving.ways import Timetable, far_nodes
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.placing.judging import fleet as fleet_of
 from novacron.orchestration.placing.judging import host_of_neighbour, need_of
@@ -70,10 +71,12 @@ class Drains:
     async def plan(self, wanted: DrainNode) -> JsonObject:
         """Where each machine would go, without moving any."""
         moves = []
+        times = Timetable(self._peers, self._leaving)
         others = await self._others(wanted.to)
         for machine in self._machines():
             node, why = await self._place(machine, others)
             moves.append({"vm": machine.name, "node": node.name if node else None, "why": why})
+            moves[-1] |= await times.of(machine.id, node)
         return {"moves": moves}
 
     # --- Leaving -----------------------------------------------------------------------------------
@@ -141,7 +144,9 @@ class Drains:
             decision = fleet.decide(need._replace(apart=False))
             beside = "beside a machine that it is to be apart from: no other node will do"
         refusals = []
-        for candidate in decision.candidates:
+        ids = [one.host.id for one in decision.candidates]
+        far = await far_nodes(self._peers, ids, machine.memory_bytes)
+        for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
             host = candidate.host
             try:
                 await self._leaving.plan(MigrateVm(vm=machine.id, to=host.id))

@@ -26,6 +26,9 @@ from novacron.orchestration.requests import MigrateVm
 from novacron.vm.guest import Guest
 from novacron.vm.hypervisor import Hypervisor
 
+ALONE = 0.999
+"""Its part of a link on which a move is alone, but for rounding."""
+
 
 async def foresee(
     peers: Peers,
@@ -69,10 +72,11 @@ async def foresee(
     rate = Band(*(part * one for one in link))
     runs = guest is not None and (await guest.execute("query-status"))["running"]
     written = await written_rate(guest) if guest is not None and runs else 0.0
-    low, likely, high = duration(load, rate, written=written, limit=wanted.limit_bps)
-    if part < 1:
-        # Those beside it may be done at any moment.
-        low = duration(load, link, written=written, limit=wanted.limit_bps)[0]
+    backlog = peers.pba.backlog(node.id) if peers.pba is not None and part < ALONE else 0
+    behind = load._replace(files=load.files + backlog)
+    _, likely, high = duration(behind, rate, written=written, limit=wanted.limit_bps)
+    # At best, those beside it are done in a moment.
+    low = duration(load, link, written=written, limit=wanted.limit_bps)[0]
     expected = forecast(
         load.memory,
         load.files,

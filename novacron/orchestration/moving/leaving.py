@@ -99,12 +99,7 @@ class Leaving:
                 why=f"{node.name} says: {why}",
                 remedy=exc.remedy,
             ) from exc
-        arguments = {
-            "id": machine.id,
-            "node": node.id,
-            "node_name": node.name,
-            "drained": drained,
-        }
+        arguments = {"id": machine.id, "node": node.id, "node_name": node.name, "drained": drained}
         terms = wanted.model_dump(include={"max_downtime", "limit_bps", "offline"})
         if wanted.deadline_seconds or wanted.floor_bps:
             plan = await self.foresee(wanted, patient=False)
@@ -402,10 +397,7 @@ class Leaving:
                 finally:
                     metrics.BYTES.inc("memory", by=passage.counts().wire_bytes)
                 counts = passage.counts()
-                yield {
-                    "sent_bytes": counts.wire_bytes,
-                    "pages": counts._asdict(),
-                }
+                yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
 
     async def _mirrors(
         self,

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from novacron.cli.following import words
+from novacron.cli.vm.migrating import moved
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 from tests.cli.test_node import at
@@ -90,4 +91,17 @@ def test_progress_has_rounds_bytes_rate_and_end() -> None:
     }
     assert words(task_view("vm.migrate", progress=progress)) == (
         "vm.migrate web: sending its memory, round 2, 120 MiB of 192 MiB, 85.0 MiB/s, 3.0 s left"
+    )
+
+
+def test_a_range_and_a_promise(run: Run, node: DataDirectory, rest: Answers) -> None:
+    told = {"seconds_low": 8.4, "seconds_high": 10.2, "promised": True}
+    rest.by_path[PLAN] = (200, plan(**told))
+    out = run("vm", "migrate", "web", "--to", "b", "--by", "18:00", "--dry-run", *at(node))[1]
+    assert "in 8 to 11 s," in out
+    assert "promised   yes" in out
+    came = told | {"early_seconds": -2.0, "floor_bps": MIB, "rate_bps": 2 * MIB}
+    said = moved({"subject": "web", "result": {"node": "b", "seconds": 14, "promise": came}})
+    assert said.endswith(
+        "promised in 8 to 11 s; 2.0 s AFTER its deadline; 2.0 MiB/s, with a floor of 1.0 MiB/s"
     )

@@ -29,7 +29,7 @@ class LinkFlow(Answer):
 
     kind: Literal["transfer", "move"] = Field(description="Files, or a virtual machine.")
     name: str = Field(description="The transfer's id, or the machine's name.")
-    rate_bps: float = Field(description="In the last second.")
+    rate_bps: float = Field(description="Over the last five seconds.")
     held_bps: int = Field(description="Its limit for the sake of deadlines and floors; 0: none.")
     floor_bps: int = Field(description="What others leave to it; 0: no floor.")
     deadline_at: float | None = Field(description="Seconds since the epoch.")

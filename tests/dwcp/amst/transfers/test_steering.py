@@ -8,8 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from novacron.config.schema import DwcpSettings
+from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import DeadlineError, TransferCancelledError
+from novacron.dwcp.pba.service import Pba
 from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file
 from tests.network.authority import Certificates
 from tests.network.conftest import until
@@ -190,3 +193,22 @@ async def test_a_cancelled_transfer_that_never_reached_the_receiver_just_ends(
         await transfer.cancel()
         assert transfer.view().state == "cancelled"
         await nodes.revive(nodes.b)
+
+
+async def test_a_floor_holds_others_back_and_leaves_their_own_limit_alone(
+    tmp_path: Path, certificates: MakeCertificates
+) -> None:
+    async with pair(tmp_path, certificates) as nodes, trio.open_nursery() as nursery:
+        nodes.wires.faults.chunk_delay = 0.2
+        link = nodes.wires.link_of(nodes.a.id)
+        pba = Pba(
+            DataDirectory(tmp_path), DwcpSettings, lambda: [link], nodes.a.transfers.transfers
+        )
+        nursery.start_soon(pba.run)
+        other = await nodes.send(random_file(tmp_path / "f", 200 * CHUNK), limit_bps=10**8)
+        floored = await nodes.send(random_file(tmp_path / "g", 200 * CHUNK), floor_bps=10**8)
+        await until(lambda: other.allowed_bps < 10**8)
+        assert (other.view().limit_bps, floored.allowed_bps) == (10**8, 0)
+        await floored.cancel()
+        await until(lambda: other.allowed_bps == 10**8)
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,118 @@
+"""From the counters of a link to samples, history, predictions and limits."""
+
+import contextlib
+import time
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from novacron.api.operations.answers import PredictedLink
+from novacron.config.schema import DwcpSettings
+from novacron.data_directory import DataDirectory
+from novacron.dwcp.link import LinkCounters, LinkStatistics, Progress, StreamStatistics
+from novacron.dwcp.pba import history
+from novacron.dwcp.pba.flows import MoveFlow
+from novacron.dwcp.pba.history import History, Point
+from novacron.dwcp.pba.service import Pba
+from novacron.orchestration.moving.ways import far_nodes
+
+
+class Wire:
+    """A link that carries *rate*; bytes wait in its socket if it is *full*."""
+
+    def __init__(self, peer, rate, full=True):
+        self.peer, self.rate, self.full = peer, rate, full
+
+    def statistics(self):
+        now = trio.current_time()
+        stream = StreamStatistics(1, "open", "tcp", 0, 0, 0, 0, 0)._replace(
+            acked_bytes=round(now * self.rate), busy_us=now * 1e6, unsent_bytes=int(self.full)
+        )
+        return LinkStatistics(LinkCounters(starved_ns=now * 5e8), [stream])
+
+
+class Pipe:
+    rate = 0
+
+    def limit(self, rate):
+        self.rate = rate
+
+    def progress(self):
+        return Progress(0, 0, 0, 0, 0, 0)
+
+
+@pytest.fixture
+def running(tmp_path, monkeypatch, autojump_clock):
+    async def at_once(work, *arguments):
+        await trio.lowlevel.checkpoint()
+        return work(*arguments)
+
+    # The clock would jump while a thread works.
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(time, "time", lambda: 1e9 + autojump_clock.current_time())
+
+    @contextlib.asynccontextmanager
+    async def run(*wires, **amst):
+        settings = DwcpSettings(amst=amst)
+        pba = Pba(DataDirectory(tmp_path), lambda: settings, lambda: wires, list)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pba.run)
+            await trio.sleep(12.5)
+            yield pba
+            nursery.cancel_scope.cancel()
+
+    return run
+
+
+async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running):
+    async with running(Wire("a", 1e6), Wire("b", 1e6, full=False), Wire("c", 1e8)) as pba:
+        full, held, _ = await pba.view(5)
+        PredictedLink(name="a", **full)
+        assert (full["state"], len(full["history"])) == ("full", 5)
+        assert (held["state"], held["band"], held["rate_bps"]) == ("sending", None, 1e6)
+        assert await far_nodes(SimpleNamespace(pba=pba), "abc", 10**9) == {"a"}
+    async with running() as pba:
+        assert (await pba.series())["a"] == [1e6] * 11
+        band = await pba.rate("a", 2e7)
+        assert band.low <= band.median == pytest.approx(1e6, rel=0.1)
+        await trio.sleep(3600)
+        assert await pba.rate("a", 2e7) is None
+
+
+async def test_the_limit_of_the_node_is_a_part_of_the_link(running):
+    async with running(Wire("a", 1e6, full=False), limit_bps=10**6) as pba:
+        assert await pba.rate("a", 1e6)
+
+
+async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(running):
+    plain, pipe = MoveFlow("a", "db"), Pipe()
+    due = MoveFlow("a", "web", size_bytes=1e8, deadline_at=time.time() + 100)
+    async with running(Wire("a", 1e6)) as pba:
+        with pba.carrying("1", plain):
+            pba.attach(SimpleNamespace(service="vm.disk.1", sending=pipe))
+            await trio.sleep(2)
+            assert pipe.rate == 0
+            with pba.carrying("2", due):
+                await trio.sleep(2)
+                assert 0 < pipe.rate < 1e5
+                PredictedLink(name="a", **(await pba.view(0))[0])
+                plain.close_in()
+                await trio.sleep(2)
+                assert pipe.rate == 0
+
+
+async def test_a_history_that_cannot_be_kept_costs_one_warning(running, tmp_path, caplog):
+    (tmp_path / "dwcp" / "links.db").mkdir(parents=True)
+    async with running(Wire("a", 1e6)) as pba:
+        assert await pba.rate("a", 1e6)
+    assert caplog.text.count("cannot be kept") == 1
+
+
+async def test_the_history_is_bounded_and_has_one_row_a_second(tmp_path, monkeypatch):
+    monkeypatch.setattr(history, "MOST_ROWS", 3)
+    kept = History(tmp_path / "links.db", DataDirectory(tmp_path))
+    await kept.open()
+    await kept.add([("a", Point(at // 2, 1.0, None, None)) for at in range(10)])
+    assert [point.at for point in (await kept.latest(10))["a"]] == [2, 3, 4]
+    await kept.close()
