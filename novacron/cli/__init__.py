@@ -54,6 +54,7 @@ COMMANDS = {
     "image": "image",
     "task": "task",
     "pool": "pool",
+    "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
     "help": "help",
@@ -67,6 +68,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "replica": "list",
     "node": "capacity",
     "cluster": "status",
 }

@@ -16,6 +16,31 @@ class PublishedPortView(Answer):
     guest_port: int
 
 
+class ReplicaView(Answer):
+    """The copy of a machine's disks on another node."""
+
+    node: str | None = Field(description="Name of that node; null: no copy is whole yet.")
+    copied_at: float | None = Field(description="As of when it is; seconds since the epoch.")
+    sent_bytes: int = Field(description="What the last round took.")
+    why: str = Field(description="Why it falls behind; else empty.")
+
+
+class HeldReplica(Answer):
+    """A replica, as the node that holds it has it."""
+
+    id: str = Field(description="Of its machine.")
+    name: str = Field(description="Of its machine.")
+    source: str = Field(description="Name of the node that sent it.")
+    copied_at: float = Field(description="As of when it is; seconds since the epoch.")
+    used_bytes: int = Field(description="What it takes of the pools.")
+
+
+class ReplicaList(Answer):
+    """The replicas that a node holds."""
+
+    replicas: list[HeldReplica]
+
+
 class VmSummary(Answer):
     """A virtual machine in short."""
 
@@ -65,10 +90,24 @@ class VmSummary(Answer):
     on_node_loss: Literal["restart", "wait"] = Field(
         "wait", description="What becomes of it when its node is lost. restart: another starts it."
     )
+    exposed: str = Field(
+        "",
+        description="Why no other node would start it now, although on_node_loss is restart; else empty.",
+    )
+    on_host_shutdown: Literal["migrate", "stay"] = Field(
+        "stay", description="Whether it moves to another node before its host shuts down."
+    )
+    replicate_seconds: int | None = Field(
+        None, description="How often its disks are copied to another node; null: never."
+    )
+    replica: ReplicaView | None = Field(None, description="Null: it is to have none.")
     taken_from: str | None = Field(
         None, description="Name of the lost node that this one has taken it from."
     )
     taken_at: float | None = Field(None, description="When; seconds since the epoch.")
+    taken_replica_at: float | None = Field(
+        None, description="As of when its disks were, if it went on from a replica then."
+    )
     created_at: float = Field(description="Seconds since the epoch.")
     restarts: int = Field(description="By the node, since its operator started it.")
     last_exit: str | None = Field(description="How it ended last, in a sentence.")
@@ -126,9 +165,9 @@ class Vm(VmSummary):
     initrd: str | None = Field(description="Id of the image with its initial file system.")
     append: str = Field(description="The kernel's command line.")
     display: Literal["none", "vnc"]
-    exposed: str = Field(
-        "",
-        description="Why no other node would start it now, although on_node_loss is restart; else empty.",
+    possible_loss_seconds: float | None = Field(
+        None,
+        description="The age of its replica: what it wrote in that time would be lost with its node.",
     )
     console_log: str = Field(description="File on this host with what the serial console showed.")
     sockets: Sockets
