@@ -240,7 +240,7 @@ class Pba:
         for one in self._transfers():
             if isinstance(one, Outgoing) and one.state == "moving":
                 weight = getattr(weights, CLASSES[one.priority].name.lower())
-                self._sent[one] = before.pop(one, None) or TransferFlow(one, weight)
+                self._sent[one] = before.pop(one) if one in before else TransferFlow(one, weight)
         for flow in before.values():
             flow.hold(0)
         found: dict[str, list[Flow]] = {}

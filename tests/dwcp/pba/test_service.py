@@ -65,7 +65,7 @@ def running(tmp_path, monkeypatch, autojump_clock):
     return run
 
 
-async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running):
+async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running, autojump_clock):
     async with running(Wire("a", 1e6), Wire("b", 1e6, full=False), Wire("c", 1e8)) as pba:
         full, held, _ = await pba.view(5)
         PredictedLink(name="a", **full)
@@ -80,12 +80,12 @@ async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running
         assert await pba.rate("a", 2e7) is None
 
 
-async def test_the_limit_of_the_node_is_a_part_of_the_link(running):
+async def test_the_limit_of_the_node_is_a_part_of_the_link(running, autojump_clock):
     async with running(Wire("a", 1e6, full=False), limit_bps=10**6) as pba:
         assert await pba.rate("a", 1e6)
 
 
-async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(running):
+async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(running, autojump_clock):
     plain, pipe = MoveFlow("a", "db"), Pipe()
     due = MoveFlow("a", "web", size_bytes=1e8, deadline_at=time.time() + 100)
     async with running(Wire("a", 1e6)) as pba:
@@ -102,7 +102,9 @@ async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(runnin
                 assert pipe.rate == 0
 
 
-async def test_a_history_that_cannot_be_kept_costs_one_warning(running, tmp_path, caplog):
+async def test_a_history_that_cannot_be_kept_costs_one_warning(
+    running, autojump_clock, tmp_path, caplog
+):
     (tmp_path / "dwcp" / "links.db").mkdir(parents=True)
     async with running(Wire("a", 1e6)) as pba:
         assert await pba.rate("a", 1e6)

@@ -41,6 +41,10 @@ BOUND_SHARE: Final = 0.5
 """Of the streams' time spent waiting for something, above which that something is the bottleneck."""
 QUEUE_RATIO: Final = 2.5
 """Smoothed over least round trip above which there is a queue worth worrying about."""
+STANDING_QUEUE: Final = 0.01
+"""Seconds of waiting that a busy host does not explain."""
+THIN_BPS: Final = 1 << 19
+"""Bytes a second of a stream that takes seconds for one chunk."""
 SETTLE: Final = 1
 """Intervals after a change that are not counted: connections are made and find their rate."""
 SETTLE_LIMIT: Final = 8
@@ -231,7 +235,7 @@ class Controller:
             self._failed.clear()
             self._failures.clear()
             self._anchor = self._resting = 0.0
-        more = self._more(goodput)
+        more = self.target if _crowded(sample, goodput) else self._more(goodput)
         fewer = max(self.target // 2, self.minimum)
         if more > self.target:
             self._begin(Reason.GROW, more, goodput, goodput)
@@ -341,6 +345,13 @@ class Controller:
 
     def _record(self, reason: Reason, goodput: float, why: str) -> None:
         self.history.append(Decision(self._now, self.target, reason, goodput, why))
+
+
+def _crowded(sample: Sample, goodput: float) -> bool:
+    """Whether thin streams stand in a queue. Where the rate of such a path wanders, trials succeed by chance,
+    and each stream more puts a chunk in front of whatever is urgent."""
+    queue = max(QUEUE_RATIO * sample.least_rtt, sample.least_rtt + STANDING_QUEUE)
+    return sample.smoothed_rtt > queue and goodput < THIN_BPS * sample.streams
 
 
 def _bound(sample: Sample) -> str:

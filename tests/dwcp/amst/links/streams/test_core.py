@@ -346,3 +346,13 @@ def test_whatever_is_measured_the_limits_hold_and_the_history_is_bounded(
         assert low <= target <= high
         assert target == before or controller.history[-1].target == target
         assert len(controller.history) <= HISTORY
+
+
+@pytest.mark.parametrize(("round_trip", "grows"), [(0.05, False), (0.001, True)])
+def test_thin_streams_in_a_queue_get_no_company(round_trip: float, grows: bool) -> None:
+    controller = Controller(minimum=1, maximum=256, start=8)
+    targets = [
+        controller.observe(Sample(0.25, 500_000, controller.target, 0, 0, 0, round_trip, 0.001))
+        for _ in range(20)
+    ]
+    assert (max(targets) > 8) == grows
