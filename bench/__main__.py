@@ -28,6 +28,7 @@ SUBJECTS = {
     "migrate": "a running guest between two nodes, against the ways in which QEMU moves it by itself",
     "place": "where virtual machines are put: hosts needed, against first-fit, best-fit and an oracle",
     "acp": "congestion prevention: queues, goodput and fairness of nodes at a bottleneck, on and off",
+    "pba": "prediction of bandwidth on recorded links, against AR(10), RLS, EWMA and the last value",
 }
 
 

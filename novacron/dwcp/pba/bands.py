@@ -28,6 +28,7 @@ LINK = numpy.dtype(
         ("stretch", "f8", (len(HORIZONS), 2)),
         ("errors", "f8", (len(EXPERTS),)),  # of the last second, in spreads
         ("covered", "i8", ()),
+        ("jumped", "i8", ()),
         ("expert", "i8", ()),
         ("forecast", "f8", HEADS),
     ]
@@ -38,14 +39,15 @@ _DELAYS = numpy.array([last for _, last in HORIZONS])
 _SPANS = numpy.array([last - first + 1 for first, last in HORIZONS])
 _OUTCOMES = (numpy.arange(WINDOW)[:, None] < _SPANS) / _SPANS
 _MEMORY = 0.995
-# The loss that an expert must make up before it is chosen, so that chance does not choose. Errors
-# of a far horizon come in runs and prove less.
-_HANDICAP = numpy.sqrt(_DELAYS)[:, None] * numpy.array([4.0, 4.0, 3.5, 0.0])
+# A difference in loss that is more than chance. Errors of a far horizon come in runs and prove less.
+_EVIDENCE = 6 * numpy.sqrt(_DELAYS)
+_HEAD_START = 0.4
+_JUMP = 0.15
 _STEPS = 0.12 / numpy.sqrt(_DELAYS)[:, None]
 # Half a band without a model, in spreads.
 _WIDTHS = numpy.array([1.4, 1.7, 1.9, 2.1, 2.2, 2.0, 1.5])
 # Where a rate repeats exactly, the quantile is that rate, and an edge settles only if it can pass it.
-_STRETCHES = (-1.001, 10.0)
+_STRETCHES = (-2.0, 10.0)
 
 
 def advance(links: Array, rates: Array, model: Model | None) -> Array:
@@ -56,9 +58,9 @@ def advance(links: Array, rates: Array, model: Model | None) -> Array:
 
     simple = experts.predict(links)
     base = simple[:, -1]
-    losses = links["losses"] + _HANDICAP
+    best, trust = _gate(links)
     if model is None:
-        losses[:, :, LSTM] = numpy.inf
+        trust[:] = 0
         mean = learned = base
         below = above = unit[:, None] * _WIDTHS
     else:
@@ -69,19 +71,32 @@ def advance(links: Array, rates: Array, model: Model | None) -> Array:
         below = numpy.maximum(learned - low, 0.05 * unit[:, None])
         above = numpy.maximum(high - learned, 0.05 * unit[:, None])
 
-    chosen = losses.argmin(axis=2)
     said = [*simple.transpose(1, 0, 2), learned]
-    median = chosen.choose(said)
+    rest = (1 - trust) * best.choose(said)
+    mean, median = trust * mean + rest, trust * learned + rest
     low = numpy.maximum(median - below * (1 + links["stretch"][:, :, 0]), 0)
     high = numpy.maximum(median + above * (1 + links["stretch"][:, :, 1]), low)
     forecast = numpy.stack(
-        [numpy.where(chosen == LSTM, mean, median), low, median.clip(low, high), high], axis=1
+        [mean, low, median.clip(low, high), high], axis=1
     )
     slots = numpy.arange(len(links)), links["age"] % WINDOW
     links["pending"][slots] = numpy.stack([*said, low, high], axis=2)
-    links["expert"], links["forecast"] = chosen[:, 0], forecast
+    links["expert"], links["forecast"] = numpy.where(trust > 0.5, LSTM, best)[:, 0], forecast
     links["served"] += 1
     return forecast
+
+
+def _gate(links: Array) -> tuple[Array, Array]:
+    """By link and horizon: the best simple expert, and the share that the LSTM gets beside it."""
+    simple, learned = links["losses"][:, :, :LSTM], links["losses"][:, :, LSTM]
+    lead = (simple.min(axis=2) - learned) / _EVIDENCE + _HEAD_START
+    # Recent losses say nothing of a calm link that has just jumped. The new rate is believed at
+    # once for the next second, and for later ones when a second sample confirms it.
+    usual, (lately, before) = links["means"][:, 1:2], links["changes"].T
+    away = (abs(links["recent"][:, :2] - usual) > _JUMP * usual) & (lately > 4 * before)[:, None]
+    jumped = away[:, :1] & (away[:, 1:] | (_DELAYS == 1))
+    links["jumped"] = jumped[:, 0]
+    return ~jumped * simple.argmin(axis=2), ~jumped * (0.5 + 0.5 * numpy.tanh(lead))
 
 
 def _score(links: Array, unit: Array) -> None:

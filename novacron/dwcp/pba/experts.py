@@ -89,10 +89,12 @@ def features(links: Array, base: Array, unit: Array) -> Array:
     """What the LSTM reads, free of scale. *base* is the AR's prediction, *unit* the `spread`."""
     recent, means, unit = links["recent"], links["means"], unit[:, None]
     median = numpy.sort(recent[:, :7], axis=1)[:, 3]
-    marks = numpy.column_stack([recent[:, :4], means, median, base[:, 4], recent.max(axis=1)])
+    marks = numpy.column_stack([recent[:, 1:4], means, median, base[:, 4], recent.max(axis=1)])
     last, level = recent[:, :1], means[:, 2:] + 1e-6
     return numpy.column_stack(
         [
+            # Not squashed, so that it can undo the AR after a step.
+            ((last - base[:, :1]) / unit).clip(-10, 10),
             2 * numpy.arcsinh((marks - base[:, :1]) / (2 * unit)),
             0.5 * numpy.log(last / level + 0.02),
             0.5 * numpy.log(unit / level) + 1,

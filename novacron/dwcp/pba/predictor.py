@@ -135,6 +135,8 @@ class Predictor:
         record, rates = link.record[0], _rates(link)
         if record["age"] < _YOUNG_SECONDS:
             why = f"only {record['age']} s of samples"
+        elif record["jumped"]:
+            why = "the rate has just jumped"
         elif record["expert"] == LSTM:
             why = "no simple expert did clearly better lately"
         else:

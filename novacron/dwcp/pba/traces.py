@@ -96,13 +96,18 @@ def _table(table: Array) -> tuple[str, Sequence[float] | Array]:
     rising = (numpy.diff(first) < 0).mean() < 0.05 if len(first) > 1 else False
     if columns == 8 and not rising:
         return "multivariate", first * _BYTES["m"]
-    # A second column that only counts up makes a table of codes, not of rates.
-    if columns == 2 and rising and table.min() >= 0 and (numpy.diff(table[:, 1]) != 1).any():
+    # A second column that only grows holds codes or totals, not rates.
+    if columns == 2 and rising and table.min() >= 0 and not _grows(table[:, 1]):
         return "time-rate", _by_second(first // 1, table[:, 1] * _BYTES["m"])
     if columns == 1 and rising and first.max() < _DAY_MS:
         # The last second is not whole.
         return "mahimahi", numpy.bincount((first // 1000).astype(int))[:-1] * _PACKET_BYTES
     return "", []
+
+
+def _grows(column: Array) -> bool:
+    steps = numpy.diff(column)
+    return bool(steps.min() >= 0 and (steps > 0).sum() > 20)
 
 
 def _iperf(reports: Sequence[Sequence[str]]) -> Array:

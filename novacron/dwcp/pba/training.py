@@ -104,7 +104,9 @@ def _examples(series: Sequence[Array]) -> list[Array]:
         now, sums = numpy.arange(len(rates))[:, None], rates.cumsum()
         sent = sums.take(now + last, mode="clip") - sums.take(now + first - 1, mode="clip")
         # Within a piece an error counts by its bytes; between pieces, speed does not count.
-        weights = (now + last < len(rates)) * numpy.minimum(unit / unit.mean(), 5)
+        weights = (now + last < len(rates)) * numpy.minimum(unit / unit.mean(), 10)
+        # Many short series teach more than one long one, and restless ones more than flat ones.
+        weights *= (_PIECE / len(rates) * unit.mean() / (rates.mean() + 1)) ** 0.3
         found.append((features, (sent / (last - first + 1) - base) / unit, weights, now > 0))
     return [numpy.concatenate(column, dtype=numpy.float32) for column in zip(*found, strict=True)]
 

@@ -1,0 +1,227 @@
+"""Prediction of bandwidth on recorded links, against the usual predictors."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy
+
+from bench import pba_buckets, pba_model, pba_peers
+from bench.harness import BenchError, say
+from bench.pba_peers import AHEAD
+from novacron.dwcp.pba import bands
+from novacron.dwcp.pba.experts import WINDOW, Array
+from novacron.dwcp.pba.model import Model
+from novacron.dwcp.pba.predictor import Predictor
+from novacron.dwcp.pba.traces import Trace, read_traces
+
+PEERS = ("last", "ewma", "harmonic", "ar10", "rls")
+RATIOS = (*(f"mae_to_{peer}" for peer in PEERS), "mae_to_simple", "mae_5s_to_ar10", "rmse_to_ar10")
+COVERAGES = ("coverage", "coverage_5s", "coverage_30s")
+WARM_UP = 1000
+MBIT = 125e3
+
+Figures = dict[str, Any]
+
+
+@dataclass
+class Case:
+    """A trace, judged by what is predicted after the sample *start* and each later one."""
+
+    trace: Trace
+    learned: int
+    start: int
+    peers: dict[str, Figures] = field(default_factory=dict)
+    seeds: list[Figures] = field(default_factory=list)
+
+    @property
+    def judged(self) -> Array:
+        return self.trace.rates[self.start :]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--traces", type=Path, metavar="DIR", help="recorded links (default: generated ones)"
+    )
+
+
+def measure(args: argparse.Namespace) -> Figures:
+    try:
+        traces = read_traces(args.traces) if args.traces else pba_model.generated(1, 24, 600)
+        drops = pba_buckets.read_drops(args.traces) if args.traces else []
+        models = [pba_model.load(path) for path in pba_model.WEIGHTS]
+        card = json.loads(pba_model.CARD.read_text())
+    except (OSError, ValueError) as exc:
+        raise BenchError(str(exc)) from exc
+    return {
+        "source": str(args.traces or "generated links; --traces DIR judges by real ones"),
+        **evaluate(traces, models, card["learned"]),
+        "token_bucket": pba_buckets.measure(drops),
+        "us_per_link": _microseconds(models[0], 1),
+        "us_per_64_links": _microseconds(models[0], 64),
+    }
+
+
+def evaluate(
+    traces: Sequence[Trace], models: Sequence[Model], entries: Sequence[Mapping[str, Any]]
+) -> Figures:
+    sets, skipped = defaultdict(list), []
+    for trace in traces:
+        learned, length = pba_model.seen(trace.rates, entries), len(trace.rates)
+        start = max(learned, length * (4 if learned else 1) // 5, pba_peers.ORDER)
+        if start + max(AHEAD) < length:
+            name = f"{Path(trace.name).parent} ({trace.format})"
+            sets[name, "learned" if learned else "unseen"].append(Case(trace, learned, start))
+        else:
+            skipped.append(trace.name)
+    if not sets:
+        raise BenchError("every trace is too short, or the model was trained on it; give others")
+    for members in sets.values():
+        said = pba_peers.predictions([case.trace.rates for case in members])
+        for case, peers in zip(members, said, strict=True):
+            for name, rows in peers.items():
+                case.peers[name] = _errors(case.judged, rows[case.start :], rows[case.start :])
+    cases = [case for members in sets.values() for case in members]
+    for seed, model in enumerate(models):
+        say(f"seed {seed}: {len(cases)} traces")
+        _replay(cases, model)
+    rows = [
+        {"name": name, "part": part, "traces": len(members), **_worst(members)}
+        for (name, part), members in sorted(sets.items())
+    ]
+    return {
+        "seeds": len(models),
+        "mean": _mean(rows),
+        "learned": _mean([row for row in rows if row["part"] == "learned"]),
+        "unseen": _mean([row for row in rows if row["part"] == "unseen"]),
+        "sets": rows,
+        "traces": [
+            {
+                "name": case.trace.name,
+                "learned_samples": case.learned,
+                **_worst([case]),
+                **case.peers,
+                "model": max(case.seeds, key=lambda figures: figures["mae_1s"]),
+            }
+            for case in cases
+        ],
+        "skipped": skipped,
+    }
+
+
+def _replay(cases: Sequence[Case], model: Model) -> None:
+    series = [case.trace.rates[max(case.start - WARM_UP, 0) :] for case in cases]
+    found = bands.replay(series, lambda links, rates: bands.advance(links, rates, model))
+    for case, forecasts in zip(cases, found, strict=True):
+        rates, sums = case.judged, case.judged.cumsum()
+        mean, low, median, high = forecasts[-len(rates) :, :, [0, 4, 5]].transpose(1, 0, 2)
+        figures = _errors(rates, median, mean)
+        outcomes = rates[1:], rates[5:], (sums[WINDOW:] - sums[:-WINDOW]) / WINDOW
+        for column, (name, came) in enumerate(zip(COVERAGES, outcomes, strict=True)):
+            inside = (low[: len(came), column] <= came) & (came <= high[: len(came), column])
+            figures[name] = float(inside.mean()) if len(came) else None
+        case.seeds.append(figures)
+
+
+def _errors(rates: Array, median: Array, mean: Array) -> Figures:
+    """In Mbit/s."""
+    found = {}
+    for column, ahead in enumerate(AHEAD):
+        came = rates[ahead:]
+        found[f"mae_{ahead}s"] = abs(median[:-ahead, column] - came).mean()
+        found[f"rmse_{ahead}s"] = ((mean[:-ahead, column] - came) ** 2).mean() ** 0.5
+    return {name: float(f"{error / MBIT:.6g}") for name, error in found.items()}
+
+
+def _worst(cases: Sequence[Case]) -> Figures:
+    """Each figure of *cases* together, of the seed that is worst at it."""
+    counts = [len(case.judged) - 1 for case in cases]
+    # Errors as shares of the mean rate, so that fast links do not decide alone.
+    weights = numpy.divide(counts, [case.trace.rates.mean() / MBIT or 1.0 for case in cases])
+    seeds = list(zip(*(case.seeds for case in cases), strict=True))
+
+    def ratio(error: str, peer: str) -> float:
+        ours = max(weights @ [figures[error] for figures in seed] for seed in seeds)
+        theirs = weights @ [case.peers[peer][error] for case in cases]
+        # On a flat trace a peer may make no error at all.
+        slack = 1e-6 * sum(counts)
+        return round(float(max(ours, slack) / max(theirs, slack)), 4)
+
+    found: Figures = {f"mae_to_{peer}": ratio("mae_1s", peer) for peer in PEERS}
+    found["mae_to_simple"] = max(found.values())
+    found["mae_5s_to_ar10"] = ratio("mae_5s", "ar10")
+    found["rmse_to_ar10"] = ratio("rmse_1s", "ar10")
+    for name in COVERAGES:
+        shares = [_average([figures[name] for figures in seed], counts) for seed in seeds]
+        found[name] = max(shares, key=lambda share: abs((share or 0) - 0.8))
+    return {"samples": sum(counts), **found}
+
+
+def _average(values: Sequence[float | None], weights: Sequence[int]) -> float | None:
+    known = numpy.array([pair for pair in zip(values, weights, strict=True) if pair[0] is not None])
+    return round(float(numpy.average(known[:, 0], weights=known[:, 1])), 4) if len(known) else None
+
+
+def _mean(sets: Sequence[Figures]) -> Figures | None:
+    if not sets:
+        return None
+    counts = [row["samples"] for row in sets]
+    return {
+        **{name: _average([row[name] for row in sets], counts) for name in RATIOS + COVERAGES},
+        "worst_to_simple": max(row["mae_to_simple"] for row in sets),
+        "lowest_coverage": min(row["coverage"] for row in sets),
+        "highest_coverage": max(row["coverage"] for row in sets),
+    }
+
+
+def _microseconds(model: Model, links: int) -> int:
+    """The median processor time from the samples of one second to their forecasts."""
+    predictor, traces, times = Predictor(model), pba_model.generated(2, links, 100), []
+    for second in range(100):
+        rates = {trace.name: float(trace.rates[second]) for trace in traces}
+        began = time.thread_time()
+        predictor.observe(rates)
+        times.append(time.thread_time() - began)
+    return round(float(numpy.median(times)) * 1e6)
+
+
+def as_text(result: Figures) -> str:
+    titles = (*PEERS, "best", "ar10 5s", "RMSE", "band", "5 s", "30 s")
+    lines = [
+        f"{result['source']}: error as a share of each peer's, and coverage;"
+        f" the worst of {result['seeds']} seeds",
+        "",
+        "".join(f"{title:>9}" for title in titles),
+    ]
+    rows = {f"{row['name']}, {row['traces']} {row['part']}": row for row in result["sets"]}
+    for name, row in {**rows, "mean": result["mean"]}.items():
+        cells = ("-" if row[key] is None else f"{row[key]:.3f}" for key in RATIOS + COVERAGES)
+        lines.append("".join(f"{cell:>9}" for cell in cells) + f"  {name}")
+    lines.append("")
+    if result["skipped"]:
+        lines.append(f"{len(result['skipped'])} traces have too few samples that were not learned")
+    if (bucket := result["token_bucket"])["drops"]:
+        lines.append(
+            f"{bucket['drops']} drops of token buckets: the time is off by"
+            f" {bucket['median_error']:.1%} (median), {bucket['worst_error']:.1%} at most"
+        )
+    lines.append(f"one link {result['us_per_link']} µs, 64 links {result['us_per_64_links']} µs")
+    return "\n".join(lines)
+
+
+def plot(result: Figures, path: Path) -> None:
+    from bench.plotting import save, subplots
+
+    sets = result["sets"]
+    figure, axes = subplots(1, 1, width=8.0, height=1.5 + 0.3 * len(sets))
+    names = [f"{row['name']}, {row['part']}" for row in sets]
+    axes.barh(names, [row["mae_to_simple"] - 1 for row in sets], left=1, color="#2f6fab")
+    axes.set_xlabel("MAE as a share of the best simple predictor's")
+    save(figure, path, result["environment"])
