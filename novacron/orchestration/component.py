@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.parts import Parts
     from novacron.orchestration.placing.placing import Placing
     from novacron.orchestration.placing.rebalancing import Rebalancing
+    from novacron.orchestration.replication.replicas import Replicas
     from novacron.orchestration.tasks import Tasks
 
 log = logging.getLogger("novacron.orchestration")
@@ -74,6 +75,7 @@ class Orchestration(Announcer, ObservableComponent):
     placing: Placing
     rebalancing: Rebalancing
     drains: Drains
+    replicas: Replicas
     failover: FailoverService
 
     def __init__(
@@ -138,9 +140,11 @@ class Orchestration(Announcer, ObservableComponent):
                 log.warning("%s", problem)
             nursery.start_soon(self.failover.run)
             await parts.agent.run(nursery)
+            nursery.start_soon(self.drains.after_start)
             nursery.start_soon(parts.usage.run)
             nursery.start_soon(parts.indexing.run)
             nursery.start_soon(self.neighbours.run)
+            nursery.start_soon(self._gossip)
             nursery.start_soon(self.rebalancing.run, self._settings.rebalance_after)
             with contextlib.suppress(NovaCronError):
                 # Without QEMU the node is healthy; who wants a machine is told.
@@ -164,8 +168,10 @@ class Orchestration(Announcer, ObservableComponent):
             self._state,
             self._company,
         )
+        self._gossip = swarm.gossip
         self.host, self.neighbours = swarm.host, swarm.neighbours
         self.forwarder, self.placing = swarm.forwarder, swarm.placing
+        self.replicas = swarm.replicas
         self.rebalancing, self.drains = swarm.rebalancing, swarm.drains
         self.failover = swarm.failover
         return parts
@@ -238,6 +244,7 @@ class Orchestration(Announcer, ObservableComponent):
             **states,
             "accelerator": accelerator.name if accelerator else None,
             "accelerator_why": accelerator.why if accelerator else "no machine was started yet",
+            **self.failover.limits(),
         }
 
     async def pools(self) -> JsonObject:

@@ -87,6 +87,8 @@ RULES: dict[str, Rule] = {
             "export",
         )
     },
+    "replica.clone": Rule(Role.OPERATOR, changes=True),
+    "replica.delete": Rule(Role.OPERATOR, changes=True),
     "image.read": Rule(Role.VIEWER),
     "image.import": Rule(Role.OPERATOR, changes=True),
     "image.delete": Rule(Role.OPERATOR, changes=True),
@@ -120,6 +122,8 @@ RULES: dict[str, Rule] = {
     "state.read": Rule(None, node=True),
     "state.write": Rule(None, node=True),
     "state.watch": Rule(None, node=True),
+    "state.gossip": Rule(None, node=True),
+    "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
     # Which cached values have changed: whoever says so has them made anew.
     "cache.changed": Rule(None, node=True),
@@ -156,6 +160,10 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
+    # The node of a machine keeps its replica on another one. The stream of each round is recorded.
+    "replica.begin": Rule(None, node=True),
+    "replica.find": Rule(None, node=True),
+    "replica.drop": Rule(None, node=True, changes=True),
     # What a host has and which machines are on it; and what follows the beginning of a long answer.
     "host.read": Rule(None, node=True),
     # An image, for a machine that is made on the node that asks.
