@@ -86,8 +86,8 @@ def evaluate(
     for members in sets.values():
         said = pba_peers.predictions([case.trace.rates for case in members])
         for case, peers in zip(members, said, strict=True):
-            for name, rows in peers.items():
-                case.peers[name] = _errors(case.judged, rows[case.start :], rows[case.start :])
+            for name, peer in peers.items():
+                case.peers[name] = _errors(case.judged, peer[case.start :], peer[case.start :])
     cases = [case for members in sets.values() for case in members]
     for seed, model in enumerate(models):
         say(f"seed {seed}: {len(cases)} traces")

@@ -73,7 +73,11 @@ def seen(rates: Array, entries: Sequence[Mapping[str, Any]]) -> int:
         min(row["length"], len(rates))
         for row in entries
         if row["opening"] == opening
-        and (distinct if len(rates) < row["length"] else digest(rates[: row["length"]]) == row["digest"])
+        and (
+            distinct
+            if len(rates) < row["length"]
+            else digest(rates[: row["length"]]) == row["digest"]
+        )
     ]
     return int(max(lengths, default=0))
 

@@ -67,7 +67,9 @@ def _averages(rates: Array) -> Array:
 def _pooled(sums: Sequence[Array], counts: Sequence[int]) -> Array:
     total, everything = numpy.sum(sums, axis=0), sum(counts)
     shares = [min(max(ENOUGH - count, 0) / max(everything - count, 1), 1) for count in counts]
-    return numpy.array([own + share * (total - own) for own, share in zip(sums, shares, strict=True)])
+    return numpy.array(
+        [own + share * (total - own) for own, share in zip(sums, shares, strict=True)]
+    )
 
 
 def _solve(moments: Array) -> Array:

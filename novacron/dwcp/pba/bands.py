@@ -76,9 +76,7 @@ def advance(links: Array, rates: Array, model: Model | None) -> Array:
     mean, median = trust * mean + rest, trust * learned + rest
     low = numpy.maximum(median - below * (1 + links["stretch"][:, :, 0]), 0)
     high = numpy.maximum(median + above * (1 + links["stretch"][:, :, 1]), low)
-    forecast = numpy.stack(
-        [mean, low, median.clip(low, high), high], axis=1
-    )
+    forecast = numpy.stack([mean, low, median.clip(low, high), high], axis=1)
     slots = numpy.arange(len(links)), links["age"] % WINDOW
     links["pending"][slots] = numpy.stack([*said, low, high], axis=2)
     links["expert"], links["forecast"] = numpy.where(trust > 0.5, LSTM, best)[:, 0], forecast

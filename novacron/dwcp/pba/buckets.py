@@ -12,8 +12,7 @@ from statistics import median
 _BEFORE, _BETWEEN, _AFTER = 30, 2, 6
 _FLAT = 0.1
 _DROP = 0.7
-# A link that keeps its speed this far beyond its budget had dropped for another reason.
-_OVERDRAWN = 1.25
+_BUDGETS_DIFFER = 0.15
 _MOST_RUNS = 256
 
 
@@ -31,6 +30,7 @@ class Bucket:
         self._runs = deque([[0.0, 0.0]], maxlen=_MOST_RUNS)
         self._paused = False
         self._was_full = True
+        self._contradictions = 0
 
     def observe(self, rate: float) -> None:
         """Take in one second under load."""
@@ -43,8 +43,7 @@ class Bucket:
         if self._budgets:
             self._spend(rate - self.low)
             self.throttled = rate * _DROP < self.low
-            if self._spent > _OVERDRAWN * median(self._budgets) and not self.throttled:
-                self._budgets.clear()
+            self._doubt()
         if len(self._recent) == self._recent.maxlen and rate < _DROP * self._recent[_BEFORE - 1]:
             self._learn_drop()
 
@@ -63,6 +62,19 @@ class Bucket:
         self._spent = max(self._spent + tokens, 0.0)
         self._was_full |= self._spent == 0
 
+    def _doubt(self) -> None:
+        """A link that is slow with tokens or fast without them had dropped for another reason."""
+        share = self._spent / median(self._budgets)
+        if self.throttled:
+            wrong = share < 1 - 2 * _BUDGETS_DIFFER
+        else:
+            wrong = share > 1 + _BUDGETS_DIFFER * self._was_full
+        self._contradictions = self._contradictions + 1 if wrong else 0
+        # Each drop that was seen earns the bucket some patience.
+        if self._contradictions >= 3 * len(self._budgets):
+            self._budgets.clear()
+            self._contradictions, self.throttled = 0, False
+
     def _learn_drop(self) -> None:
         recent = list(self._recent)
         before, after = sorted(recent[:_BEFORE])[3:-3], sorted(recent[-_AFTER:])
@@ -76,8 +88,12 @@ class Bucket:
             spent = 0.0
             for sent, seconds in self._runs:
                 spent = max(spent + sent - low * seconds, 0.0)
+            # Short bursts with long pauses have spent no budget.
+            if spent < (high - low) * _BEFORE / 2:
+                self.throttled = False
+                return
             self._budgets.append(spent)
-        elif self._was_full:
+        elif self._was_full and self._spent > 0:
             self._budgets.append(self._spent)
         self.high, self.low, self.throttled = high, low, True
         self._spent, self._was_full = median(self._budgets), False

@@ -120,6 +120,9 @@ class Predictor:
         rates = _rates(known)[1:, _FROM_NOW]
         if rates[1, -1] < 1:
             return None
+        # Links drift beyond the last horizon, so a longer transfer gets a wider band.
+        windows = min(max(size / rates[1, -1] / WINDOW, 1), 8)
+        rates = rates[1] + (rates - rates[1]) * windows**0.2
         # An outage ends, though the band of the next 30 s may reach down to nothing.
         rates = numpy.maximum(rates, 0.05 * rates[1, -1])
         low, median, high = sorted(_seconds(size, row, known.bucket) for row in rates)
