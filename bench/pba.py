@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy
 
-from bench import pba_buckets, pba_model, pba_peers
+from bench import pba_buckets, pba_deadlines, pba_model, pba_peers
 from bench.harness import BenchError, say
 from bench.pba_peers import AHEAD
 from novacron.dwcp.pba import bands
@@ -64,6 +64,7 @@ def measure(args: argparse.Namespace) -> Figures:
         "source": str(args.traces or "generated links; --traces DIR judges by real ones"),
         **evaluate(traces, models, card["learned"]),
         "token_bucket": pba_buckets.measure(drops),
+        "deadlines": pba_deadlines.worst(traces, models, card["learned"]),
         "us_per_link": _microseconds(models[0], 1),
         "us_per_64_links": _microseconds(models[0], 64),
     }
@@ -211,6 +212,11 @@ def as_text(result: Figures) -> str:
         lines.append(
             f"{bucket['drops']} drops of token buckets: the time is off by"
             f" {bucket['median_error']:.1%} (median), {bucket['worst_error']:.1%} at most"
+        )
+    if due := result["deadlines"]:
+        lines.append(
+            f"of {due['kept_by_oracle']} deadlines that an oracle keeps, {due['kept']:.1%} are kept;"
+            f" by weights alone {due['kept_by_weight_alone']:.1%}"
         )
     lines.append(f"one link {result['us_per_link']} µs, 64 links {result['us_per_64_links']} µs")
     return "\n".join(lines)

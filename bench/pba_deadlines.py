@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
+from bench.pba_model import seen
 from novacron.dwcp.pba.allocation import Allocator, Claim
 from novacron.dwcp.pba.model import Model
 from novacron.dwcp.pba.outlook import Prediction
@@ -63,6 +65,16 @@ def _carry(rate: float, weights: Sequence[int], limits: Sequence[int]) -> list[f
         got[index] = min(got[index], rate * weights[index] / weight)
         rate, weight = rate - got[index], weight - weights[index]
     return got
+
+
+def worst(
+    traces: Sequence[Trace], models: Sequence[Model], learned: Sequence[Mapping[str, Any]]
+) -> dict[str, Any] | None:
+    """Of the *models*, each with replays of its own, on what they have not *learned*."""
+    unseen = [replace(one, rates=one.rates[seen(one.rates, learned) :]) for one in traces]
+    replays = min(300, sum(len(one.rates) for one in unseen) // SHORTEST)
+    found = [measure(unseen, model, seed=n, replays=replays) for n, model in enumerate(models)]
+    return min(filter(None, found), key=lambda figures: figures["kept"], default=None)
 
 
 def measure(

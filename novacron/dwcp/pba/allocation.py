@@ -21,7 +21,7 @@ TRICKLE: Final = 0.01
 """Part of a link that is never promised, so that nothing stands still."""
 LEAST_RATE: Final = 1024
 GROWTH: Final = 0.1
-"""By which part of its rate a link with room is tried for more, each second."""
+"""By which part of its rate a link with room is tried for more at first."""
 
 
 class Claim(Record):
@@ -82,6 +82,7 @@ class Allocator:
     def __init__(self) -> None:
         self._spare = 0.0
         """Bytes a second that the limits left unused."""
+        self._growth = GROWTH
         self._holding = False
 
     def limits(
@@ -91,13 +92,14 @@ class Allocator:
         promised = [index for index, claim in enumerate(claims) if claim.promised]
         held, self._holding = self._holding, bool(promised) and len(claims) > 1 and median > 0
         if not self._holding:
-            self._spare = 0.0
+            self._spare, self._growth = 0.0, GROWTH
             return [0] * len(claims)
         if loaded:
-            self._spare /= 2
+            self._spare, self._growth = self._spare / 2, GROWTH
         elif held:
             # Whom the room was made for cannot use it, or the link is faster than it was.
-            more = max(median - used, GROWTH * used)
+            more = max(median - used, self._growth * used)
+            self._growth = min(1.0, 1.5 * self._growth)
             self._spare = min(self._spare + more, 2 * max(median, used))
         shares = allocate(claims, low, median)
         # A single promise needs no limit, and keeps the link full. Several would take from each other.

@@ -66,3 +66,10 @@ def test_deadlines_are_kept_on_a_link_that_wanders():
     assert found["kept"] >= 0.95 > 0.6 > found["kept_by_weight_alone"]
     assert found["left_to_others"] > 0.1
     assert measure([Trace("short", "made", rates[:40])], None) is None
+
+
+def test_limits_soon_follow_a_link_that_has_become_much_faster():
+    allocator, used = Allocator(), 1e6
+    for _ in range(12):
+        used = sum(allocator.limits([Claim(1, floor=1)] * 2, 5e5, 1e6, used=used, loaded=False))
+    assert used > 1e8
