@@ -113,6 +113,11 @@ async def each_object_keeps_its_limit(pair: Pair, directory: Path) -> None:
     await until(lambda: fast.progress().moved_bytes >= 36 * CHUNK)
     assert 0 < slow.progress().moved_bytes <= most(SLOW, begun)
     assert fast.progress().moved_bytes <= most(6 * SLOW, begun)
+    if pair.near.mover == "tcp":  # the engine: a limit that keeps changing forgives no debt
+        for step in range(30):
+            slow.limit(SLOW - step)
+            await trio.sleep(0.002)
+        assert slow.progress().moved_bytes <= most(SLOW, begun)
     slow.limit(0)
     fast.limit(0)
     await finish(*moving)

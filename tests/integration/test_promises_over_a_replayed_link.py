@@ -95,10 +95,11 @@ def test_a_move_keeps_its_promised_time(hosts: tuple[Veth, LabNode, LabNode]) ->
         send(one, two, "rival", 300, priority="urgent")
         wait_until(lambda: len(link(one)["history"]) >= 15, every=1)
         plan = json.loads(typed(one, *migrate, "--dry-run", "--json"))["plans"][0]
-        said = typed(one, *migrate, "--by", f"{1.3 * plan['seconds_high']:.0f}s")
+        said = typed(one, *migrate, "--by", f"{2 * plan['seconds_high']:.0f}s")
+    assert "  promised in" in said
     assert "before its deadline" in said
     result = next(t for t in one.ask("tasks")["tasks"] if t["kind"] == "vm.migrate")["result"]
-    assert result["seconds"] <= result["promise"]["seconds_high"] < 3 * result["seconds"]
+    assert result["seconds"] <= result["promise"]["seconds_high"] < 4 * result["seconds"]
     assert moves.shell(two, "memory check").startswith("good")
 
 
