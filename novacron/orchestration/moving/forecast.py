@@ -159,11 +159,13 @@ async def link_rate(peers: Peers, node: str) -> float:
     async with await peers.open_stream(node, SERVICE) as stream:
         while True:
             began = trio.current_time()
-            await stream.send_all(size.to_bytes(SIZE, "big"))
-            for start in range(0, size, MIB):
-                await stream.send_all(data[: size - start])
-            if not await stream.receive_some(1):
-                raise VmError("the other node hung up")
+            # A link may collapse under a piece that was sized for its good moment.
+            with trio.move_on_after(TRIAL):
+                await stream.send_all(size.to_bytes(SIZE, "big"))
+                for start in range(0, size, MIB):
+                    await stream.send_all(data[: size - start])
+                if not await stream.receive_some(1):
+                    raise VmError("the other node hung up")
             took = trio.current_time() - began
             if took >= ENOUGH or size >= MOST:
                 return size / took
