@@ -47,11 +47,12 @@ def trace() -> list[float]:
 
 @contextlib.contextmanager
 def replaying(cable: Veth) -> Iterator[None]:
-    over = threading.Event()
+    over, rates = threading.Event(), trace()
 
     def replay() -> None:
-        for rate in itertools.cycle(trace()):
-            cable.shape(8 * rate)
+        for rate in itertools.cycle(rates):
+            # One burst for all rates: a queued packet that is larger than the new burst never leaves.
+            cable.shape(8 * rate, burst_bytes=128 * 1024)
             if over.wait(1):
                 return
 

@@ -103,7 +103,8 @@ class Pba:
     async def rate(self, peer: str, size: float) -> Band | None:
         """Bytes a second of the whole link while it carries *size* bytes; None where it has not been
         under load lately."""
-        if not self._is_fresh(peer, FEWEST):
+        # Samples that end in an outage say nothing about a link that is back.
+        if not self._is_fresh(peer, FEWEST) or not self._outlook.recent[peer][-1].rate_bps:
             return None
         await self._outlook.refresh()
         size = max(size, 1.0)
