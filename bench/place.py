@@ -3,15 +3,18 @@ all alike, and those are counted that have a machine.
 
 The baselines share no code with the product. The oracle knows how long each machine will live, and shows what
 a learned score can win at most; the shuffled control believes the same lifetimes of the wrong machines.
+Survival curves are judged on machines and on a time that they have not seen.
 """
 
 from __future__ import annotations
 
 import argparse
 import heapq
+import json
 import random
 import time
 from collections.abc import Callable, Sequence
+from functools import cache
 from math import inf
 from pathlib import Path
 from typing import Any, Protocol
@@ -20,8 +23,11 @@ import numpy
 
 from bench.harness import BenchError, percentile, say
 from bench.vm_trace import INCLUDED, Vm, read, sample
+from novacron.ml.registry import Registry, digest
+from novacron.ml.weights import pack, unpack
 from novacron.placement.core import Column, Fleet
 from novacron.placement.hosts import CPUS, MEMORY, Host, Need
+from novacron.placement.lifetimes import Curves, Lives, Outlook, kind_of
 
 CPUS_EACH, MEMORY_EACH = 40.0, 256.0
 """Of a host, the memory in GB."""
@@ -31,6 +37,8 @@ WARM_UP = 0.5
 """Part of the time in which the hosts fill, and nothing is counted."""
 EXTENSIONS = [hours * 3600.0 for hours in (0, 0.5, 1, 2, 4, 8, 16, 24, 48, 96)]
 """Steps in which a host has to be kept longer for one more machine."""
+CONTROLS = ("unlearned", "oracle", "shuffled", "shuffled_labels", "noisy")
+PLACERS = ("default", "first_fit", "best_fit", *CONTROLS)
 
 
 class Placer(Protocol):
@@ -39,6 +47,9 @@ class Placer(Protocol):
         ...
 
     def take(self, vm: int, host: int) -> None: ...
+
+    def age(self, now: float) -> None:
+        """Time has passed."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,29 +70,53 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=0.25,
         help="part of the trace that is in a sample (default: %(default)s)",
     )
+    parser.add_argument(
+        "--ship",
+        type=Path,
+        metavar="DIR",
+        help="write curves of the whole included trace there, with these figures on their card",
+    )
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     if args.hosts < 1 or args.samples < 1 or not 0 < args.share <= 1:
         raise BenchError("--hosts and --samples must be at least 1, --share between 0 and 1")
     batches = read(args.trace)
+    # The shipped curves have seen the included trace, under whatever name it is given.
+    included = batches if args.trace == INCLUDED else read(INCLUDED)
+    everything = [vm for batch in included for vm in batch]
+    seen = batches == included
     rows = []
     for seed in range(1, args.samples + 1):
         vms = sample(batches, args.share, seed)
         if not vms:
             raise BenchError("there is no machine in the sample: raise --share")
-        rows.append(_compare(vms, args.hosts, seed))
+        if seen:
+            judging = set(map(id, vms))
+            others = [vm for batch in batches for vm in batch if id(vm) not in judging]
+            began, end = vms[0].created, vms[-1].created
+            lives = known(others or vms, began + WARM_UP * (end - began))
+            curves = Curves.fit(lives)
+        else:
+            lives = known(everything, everything[-1].created)
+            curves = unpack("lifetimes", Registry(Path(), "lifetimes").weights("shipped"))
+        rows.append(_compare(vms, args.hosts, seed, curves, lives))
 
     def ratio(one: str, other: str) -> float:
         """Of the sums: long samples count more."""
         hosts: list[float] = [sum(row[name]["hosts"] for row in rows) for name in (one, other)]
         return round(hosts[0] / hosts[1], 4)
 
-    return {
+    figures = {
         "to_first_fit": ratio("default", "first_fit"),
         "to_best_fit": ratio("default", "best_fit"),
-        "oracle_to_first_fit": ratio("oracle", "first_fit"),
-        "shuffled_to_first_fit": ratio("shuffled", "first_fit"),
+        **{f"{name}_to_first_fit": ratio(name, "first_fit") for name in CONTROLS},
+    }
+    if args.ship:
+        _ship(args.ship, everything, figures)
+    return {
+        **figures,
+        "curves": "of the first half of the trace" if seen else "as shipped",
         "decisions_per_second": round(
             percentile([row["default"]["decisions_per_second"] for row in rows], 0.5)
         ),
@@ -91,13 +126,46 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     }
 
 
-def _compare(vms: Sequence[Vm], hosts: int, seed: int) -> dict[str, Any]:
+def known(vms: Sequence[Vm], now: float) -> Lives:
+    """What could be known of *vms* at that time."""
+    return Lives.of(
+        [(_kind(vm.cpus, vm.memory_gb, vm.rank), min(vm.ended, now) - vm.created, vm.ended <= now) for vm in vms if vm.created < now]
+    )
+
+
+@cache
+def _kind(cpus: float, memory_gb: float, rank: int) -> int:
+    return kind_of(cpus, memory_gb * 2**30, rank)
+
+
+def _ship(directory: Path, vms: Sequence[Vm], figures: dict[str, float]) -> None:
+    weights = pack(Curves.fit(known(vms, vms[-1].created)))
+    card = {
+        "data": f"{len(vms)} machines of 3.5 days of the Azure Public Dataset V1 (Cortez et al., SOSP 2017)",
+        "licence": "the data: CC BY 4.0, https://github.com/Azure/AzurePublicDataset",
+        "date": time.strftime("%Y-%m-%d"),
+        "method": "python -m bench place: hosts in use, on machines and days held out from the curves",
+        "figures": figures,
+        "sha256": digest(weights),
+    }
+    (directory / "lifetimes.npz").write_bytes(weights)
+    (directory / "lifetimes.json").write_text(json.dumps(card, indent=2) + "\n")
+
+
+def _compare(vms: Sequence[Vm], hosts: int, seed: int, curves: Curves, learned: Lives) -> dict[str, Any]:
     """The same machines in every way."""
     lives = [vm.ended - vm.created for vm in vms]
     random.Random(seed).shuffle(lives)
     wrong = [vm.created + life for vm, life in zip(vms, lives, strict=True)]
+    chance = numpy.random.default_rng(seed)
+    mixed = learned._replace(kinds=chance.permutation(learned.kinds))
+    errors = chance.choice([0.1, 1, 10], len(learned.seconds), p=[0.1, 0.8, 0.1])
+    noisy = learned._replace(seconds=learned.seconds * errors)
     placers: dict[str, Callable[[], Placer]] = {
-        "default": lambda: Product(vms, hosts),
+        "default": lambda: Learned(vms, hosts, curves),
+        "shuffled_labels": lambda: Learned(vms, hosts, Curves.fit(mixed)),
+        "noisy": lambda: Learned(vms, hosts, Curves.fit(noisy)),
+        "unlearned": lambda: Product(vms, hosts),
         "first_fit": lambda: Baseline(vms, hosts, _first),
         "best_fit": lambda: Baseline(vms, hosts, _tightest),
         "oracle": lambda: Foreseeing(vms, hosts, [vm.ended for vm in vms]),
@@ -129,6 +197,7 @@ def replay(vms: Sequence[Vm], placer: Placer, hosts: int) -> dict[str, float]:
                 placer.take(gone, host)
                 on[host] -= 1
                 active -= on[host] == 0
+            placer.age(now)
         start = time.thread_time()
         chosen = placer.put(number)
         deciding += time.thread_time() - start
@@ -146,8 +215,8 @@ def replay(vms: Sequence[Vm], placer: Placer, hosts: int) -> dict[str, float]:
     }
 
 
-class Product:
-    """What the product does."""
+class Product(Placer):
+    """What the product does without a model."""
 
     def __init__(self, vms: Sequence[Vm], hosts: int, **options: Any) -> None:
         free = {CPUS: CPUS_EACH, MEMORY: MEMORY_EACH}
@@ -170,8 +239,38 @@ class Product:
         self.fleet.take(self._needs[vm], host)
 
 
+class Learned(Product):
+    """What the product does with survival curves."""
+
+    def __init__(self, vms: Sequence[Vm], hosts: int, curves: Curves) -> None:
+        super().__init__(vms, hosts)
+        kinds = [_kind(vm.cpus, vm.memory_gb, vm.rank) for vm in vms]
+        self._needs = [need._replace(life=(kind, 0.0)) for need, kind in zip(self._needs, kinds, strict=True)]
+        self._curves = curves
+        self._kinds = numpy.array(kinds)
+        self._created = numpy.array([vm.created for vm in vms])
+        self._places = numpy.full(len(vms), -1)
+        self.age(vms[0].created)
+
+    def put(self, vm: int) -> int | None:
+        host = super().put(vm)
+        if host is not None:
+            self._places[vm] = host
+        return host
+
+    def take(self, vm: int, host: int) -> None:
+        super().take(vm, host)
+        self._places[vm] = -1
+
+    def age(self, now: float) -> None:
+        on = numpy.flatnonzero(self._places >= 0)
+        self.fleet.outlook = Outlook(
+            self._curves, len(self.fleet.hosts), self._kinds[on], now - self._created[on], self._places[on]
+        )
+
+
 class Foreseeing(Product):
-    """The same with one more term, before the order: how much longer a host would be in use."""
+    """One term before the order: how much longer a host would be in use."""
 
     def __init__(self, vms: Sequence[Vm], hosts: int, ends: Sequence[float]) -> None:
         super().__init__(vms, hosts, terms={"extension": self._extension})
@@ -201,7 +300,7 @@ class Foreseeing(Product):
         return found
 
 
-class Baseline:
+class Baseline(Placer):
     """One rule among the hosts that have room."""
 
     def __init__(
@@ -236,22 +335,20 @@ def _tightest(room: Column, left: Column) -> int:
 
 
 def as_text(result: dict[str, Any]) -> str:
-    placers = ("default", "first_fit", "best_fit", "oracle", "shuffled")
     lines = [
-        f"{result['trace']} on {result['hosts']} hosts: those in use, on average",
+        f"{result['trace']} on {result['hosts']} hosts: those in use, on average; curves {result['curves']}",
         "",
-        f"{'machines':>9}" + "".join(f"{name:>11}" for name in placers),
+        f"{'machines':>9}" + "".join(f"  {name}" for name in PLACERS),
     ]
     lines += [
-        f"{row['vms']:>9}" + "".join(f"{row[name]['hosts']:>11.1f}" for name in placers)
+        f"{row['vms']:>9}" + "".join(f"{row[name]['hosts']:>{len(name) + 2}.1f}" for name in PLACERS)
         for row in result["samples"]
     ]
     lines += [
         "",
         f"default / first-fit  {result['to_first_fit']:.4f}",
         f"default / best-fit   {result['to_best_fit']:.4f}",
-        f"oracle / first-fit   {result['oracle_to_first_fit']:.4f}",
-        f"shuffled / first-fit {result['shuffled_to_first_fit']:.4f}",
+        *(f"{name + ' / first-fit':<20} {result[name + '_to_first_fit']:.4f}" for name in CONTROLS),
         f"{result['decisions_per_second']} decisions a second",
     ]
     return "\n".join(lines)
@@ -260,9 +357,8 @@ def as_text(result: dict[str, Any]) -> str:
 def plot(result: dict[str, Any], path: Path) -> None:
     from bench.plotting import save, subplots
 
-    placers = ("default", "first_fit", "best_fit", "oracle", "shuffled")
-    figure, axes = subplots(1, 1, width=7.0, height=3.0)
-    means = [sum(row[name]["hosts"] for row in result["samples"]) for name in placers]
-    axes.bar(placers, [mean / len(result["samples"]) for mean in means], color="#2f6fab")
+    figure, axes = subplots(1, 1, width=10.0, height=3.0)
+    means = [sum(row[name]["hosts"] for row in result["samples"]) for name in PLACERS]
+    axes.bar(PLACERS, [mean / len(result["samples"]) for mean in means], color="#2f6fab")
     axes.set_ylabel("hosts in use")
     save(figure, path, result["environment"])

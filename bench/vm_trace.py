@@ -24,6 +24,8 @@ class Vm(Record):
     """Infinite: it still ran at the end."""
     cpus: float
     memory_gb: float
+    rank: int = 0
+    """How many of its batch were made before it."""
 
 
 def read(path: Path) -> Sequence[Sequence[Vm]]:
@@ -43,8 +45,8 @@ def read(path: Path) -> Sequence[Sequence[Vm]]:
         lines = zip(_pairs(path), _pairs(_beside(path, f"{stem}.c*.txt")), strict=True)
         return [
             [
-                Vm(float(time), float(time) + _lifetime(lived, lifetimes), *sizes[size])
-                for size, lived in batch
+                Vm(float(time), float(time) + _lifetime(lived, lifetimes), *sizes[size], rank)
+                for rank, (size, lived) in enumerate(batch)
             ]
             for (time, made), (_, lives) in lines
             for batch in _batches(made.split(","), lives.split(","))

@@ -15,6 +15,7 @@ import numpy
 from numpy.typing import NDArray
 
 from novacron.placement.hosts import CPUS, MEMORY, Demands, Host, Need
+from novacron.placement.lifetimes import Outlook
 from novacron.placement.rules import lacking, unfit
 from novacron.record import Record
 
@@ -27,6 +28,8 @@ ORDER = "order"
 """What decided where all terms are equal."""
 ONLY = "room"
 """What decided where no other host will do."""
+LIFETIME = "lifetime"
+"""The learned term."""
 GROUPS = 5
 """Of hosts that are about as full: the first one that has room is taken from the fullest. That needs fewer hosts
 than either first-fit or best-fit alone; see ``python -m bench place``."""
@@ -69,8 +72,12 @@ class Decision(Record):
         if len(self.candidates) < 2:
             return ONLY
         best, second = self.candidates[:2]
-        better = (name for name, cost in best.costs.items() if cost < second.costs[name])
-        return next(better, ORDER)
+        differing = [name for name, cost in best.costs.items() if cost != second.costs[name]]
+        match differing:
+            case [first, then, *_] if first == LIFETIME and best.costs[then] < second.costs[then]:
+                # A prediction is named only where it changed the outcome.
+                return then
+        return next(iter(differing), ORDER)
 
 
 class Fleet:
@@ -87,6 +94,8 @@ class Fleet:
     ) -> None:
         self.hosts = list(hosts)
         self.full = full
+        self.outlook: Outlook | None = None
+        """Follows :meth:`put`. Whoever lets time pass or machines leave sets a new one."""
         self._terms = TERMS if terms is None else terms
         names = {name for host in self.hosts for name in host.free}
         self.free = {
@@ -101,6 +110,8 @@ class Fleet:
             CPUS: self._column(host.used_cpus for host in self.hosts),
             MEMORY: self._column(host.used_memory for host in self.hosts),
         }
+        self._asked: tuple[Need, Column] | None = None
+        """The last :meth:`_shares`, which two terms want."""
         self._fit: dict[Demands, Column] = {}
         self._at: dict[str, set[int]] = defaultdict(set)
         """Name of a machine to the hosts that have one of that name."""
@@ -126,6 +137,8 @@ class Fleet:
                 # Where the first one costs nothing no other can be better.
                 least = costs[left.argmax()] and costs[left].min()
                 left = left & (costs == least)
+                if numpy.count_nonzero(left) == 1:
+                    break
         return int(left.argmax())
 
     def decide(self, need: Need) -> Decision:
@@ -202,12 +215,19 @@ class Fleet:
                     found[index] += EXCHANGE_BITS / min(host.link_bps, there.link_bps)
         return found
 
+    def lifetime(self, need: Need) -> Column | None:
+        """The chance in per cent that the machine alone will keep a host in use; 100 where that is too full."""
+        if self.outlook is None or need.life is None:
+            return None
+        costs = self.outlook.costs(*need.life)
+        numpy.putmask(costs, self._shares(need) > self.full * STEPS + ROUNDING, 100)
+        return costs
+
     def fullness(self, need: Need) -> Column:
         """The fuller the better as long as a host is not too full, in :data:`GROUPS`; then the less the
         better, in :data:`STEPS`."""
-        share = self._shares(need)
+        share = self._shares(need) - (self.full * STEPS + ROUNDING)
         # In place: a column more for each step would take half of the time of a decision.
-        share -= self.full * STEPS + ROUNDING
         room = share * (-GROUPS / STEPS)
         numpy.floor(room, out=room)
         numpy.ceil(share, out=share)
@@ -216,9 +236,11 @@ class Fleet:
 
     def _shares(self, need: Need) -> Column:
         """How full each host would be with the machine, in steps."""
-        share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
-        memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
-        return numpy.maximum(share, memory, out=share)
+        if self._asked is None or self._asked[0] is not need:
+            share = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
+            memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
+            self._asked = need, numpy.maximum(share, memory, out=share)
+        return self._asked[1]
 
     def fetching(self, need: Need) -> Column | None:
         """Bytes of images and disks that a host would have to fetch first."""
@@ -250,6 +272,8 @@ class Fleet:
         """The machine is on that host from now on."""
         self._count(need, index, 1)
         self._settle(need.name, need.away, index)
+        if self.outlook is not None and need.life is not None:
+            self.outlook.put(*need.life, index)
 
     def take(self, need: Need, index: int) -> None:
         """The machine has left that host."""
@@ -259,6 +283,7 @@ class Fleet:
             self._shy[name].discard((index, need.name))
 
     def _count(self, need: Need, index: int, sign: int) -> None:
+        self._asked = None
         for name, amount in need.amounts.items():
             if name in self.free:
                 self.free[name][index] -= sign * amount
@@ -273,6 +298,7 @@ class Fleet:
 
 TERMS: dict[str, Term] = {
     "distance": Fleet.distance,
+    LIFETIME: Fleet.lifetime,
     "fullness": Fleet.fullness,
     "fetching": Fleet.fetching,
 }

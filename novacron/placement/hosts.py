@@ -74,3 +74,5 @@ class Need(Record):
     """Whether it matters now which machines keep away from each other."""
     data: Mapping[str, int] = {}
     """Key of each image and disk that it needs, to the bytes that a host without it has to fetch."""
+    life: tuple[int, float] | None = None
+    """Its kind (see :mod:`novacron.placement.lifetimes`) and its age in seconds; None: these do not count."""

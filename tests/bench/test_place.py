@@ -26,7 +26,7 @@ def trace(tmp_path):
 
 def test_a_trace_has_sizes_and_lifetimes(trace):
     first, second, _, third = read(trace)
-    assert first == [Vm(0, 150, 1, 2), Vm(0, inf, 20, 100)]
+    assert first == [Vm(0, 150, 1, 2), Vm(0, inf, 20, 100, 1)]
     assert second == [Vm(0, 900, 1, 2)]
     assert third == [Vm(300, 750, 20, 100)]
 
@@ -62,7 +62,7 @@ def test_machines_that_fit_nowhere_are_counted():
 
 
 def test_who_knows_how_long_machines_live_needs_fewer_hosts(capsys):
-    result = place.measure(SimpleNamespace(trace=INCLUDED, hosts=100, samples=1, share=0.02))
+    result = place.measure(SimpleNamespace(trace=INCLUDED, hosts=100, samples=1, share=0.02, ship=None))
     assert 0.5 < result["oracle_to_first_fit"] < 1
     assert result["samples"][0]["default"]["refused"] == 0
     assert "oracle / first-fit" in place.as_text(result)

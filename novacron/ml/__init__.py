@@ -1,0 +1,1 @@
+"""The ML engine: trains, keeps and serves the models of bandwidth (PBA) and of lifetimes (ITP)."""

@@ -1,0 +1,61 @@
+"""The component of the ML engine. It has nothing to do until the node is READY."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+import trio
+
+from novacron.component import Announcer, Criticality, Health, HealthDepth, HealthState, NodeView, Phase
+from novacron.data_directory import DataDirectory
+from novacron.dwcp import Dwcp
+
+if TYPE_CHECKING:
+    from novacron.ml.engine import Engine
+
+
+class Ml(Announcer):
+    """The models that predict the bandwidth of links and the lifetimes of machines."""
+
+    name: ClassVar[str] = "ml"
+    phase: ClassVar[Phase] = Phase.SERVICES
+    criticality: ClassVar[Criticality] = Criticality.WARNING
+    waits_for_ready: ClassVar[bool] = False
+
+    def __init__(self, data: DataDirectory, node: NodeView, dwcp: Dwcp | None) -> None:
+        self._data = data
+        self._node = node
+        self._dwcp = dwcp
+        self._ready = trio.Event()
+        self._opening = trio.Lock()
+        self._engine: Engine | None = None
+
+    async def initialize(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._run)
+
+    async def announce(self) -> None:
+        self._ready.set()
+
+    async def engine(self) -> Engine:
+        async with self._opening:
+            if self._engine is None:
+                engine = await trio.to_thread.run_sync(self._assemble)
+                await engine.open()
+                self._engine = engine
+            return self._engine
+
+    def _assemble(self) -> Engine:
+        from novacron.ml.engine import Engine
+
+        return Engine(self._data.models, self._node.warn, self._dwcp)
+
+    async def _run(self) -> None:
+        await self._ready.wait()
+        await (await self.engine()).run()
+
+    async def health_check(self, depth: HealthDepth) -> Health:
+        """A node without a model does all that it does with one, so it stays healthy."""
+        return Health(HealthState.HEALTHY, self._engine.troubles() if self._engine else "")
+
+    async def shutdown(self) -> None:
+        """Nothing is open."""

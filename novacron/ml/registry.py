@@ -1,0 +1,124 @@
+"""The versions of one model on the disk, and which were promoted. Blocks.
+
+A version is ``N.npz`` and its card ``N.json``, which has the digest and is written last.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from novacron.component import JsonObject
+from novacron.durable import make_directory, remove_leftovers, write_durably
+from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
+from novacron.sealed import read_sealed, write_sealed
+
+SHIPPED: Final = "shipped"
+"""The version that comes with the release."""
+PACKAGED = Path(__file__).with_name(SHIPPED)
+KEPT: Final = 20
+"""Promotions that can be taken back, and versions that are kept besides these."""
+
+
+def digest(weights: bytes) -> str:
+    return hashlib.sha256(weights).hexdigest()
+
+
+class Registry:
+    def __init__(self, root: Path, name: str) -> None:
+        self.name = name
+        self._directory = root / name
+        self._promotions = self._directory / "promoted"
+
+    def versions(self) -> list[str]:
+        """The oldest first."""
+        numbers = []
+        with contextlib.suppress(OSError):
+            numbers = [path.stem for path in self._directory.glob("*.json")]
+        return [SHIPPED, *sorted(filter(str.isdecimal, numbers), key=int)]
+
+    def card(self, version: str) -> JsonObject:
+        """Raises ModelRefusedError."""
+        with self.reading(version):
+            with contextlib.suppress(ValueError):
+                card = json.loads(self._path(version, "json").read_bytes())
+                if isinstance(card, dict) and "sha256" in card:
+                    return card
+            raise ValueError("its card is damaged")
+
+    def weights(self, version: str) -> bytes:
+        """Raises ModelRefusedError."""
+        with self.reading(version):
+            path = self._path(version, "npz")
+            weights = path.read_bytes()
+            if digest(weights) != self.card(version)["sha256"]:
+                raise ValueError(f"{path} is damaged, its digest is not that of its card")
+            return weights
+
+    def promoted(self) -> list[str]:
+        """In the order in which they were, beginning with the shipped one. Raises ModelRefusedError."""
+        try:
+            kept = read_sealed(self._promotions)
+        except (OSError, ValueError) as exc:
+            raise ModelRefusedError(
+                f"cannot read which version of the model {self.name} was promoted",
+                why=f"{self._promotions}: {exc}",
+                remedy="name one with `novacron ml promote`",
+            ) from exc
+        return [SHIPPED, *(kept["versions"] if kept else ())]
+
+    def note(self, promoted: Sequence[str]) -> None:
+        """What :meth:`promoted` is to say. Raises ModelUnavailableError."""
+        with self._writing():
+            write_sealed(self._promotions, {"versions": list(promoted[1:][-KEPT:])})
+
+    def add(self, weights: bytes, card: JsonObject, promoted: Sequence[str]) -> str:
+        """Keep a new version, and drop old ones that are not *promoted*. Raises ModelUnavailableError."""
+        versions = self.versions()
+        taken = (int(one) for one in (*versions, *promoted) if one != SHIPPED)
+        version = str(max(taken, default=0) + 1)
+        text = json.dumps(card | {"sha256": digest(weights)}, indent=2)
+        with self._writing():
+            write_durably(self._path(version, "npz"), weights)
+            write_durably(self._path(version, "json"), text.encode())
+            for old in [one for one in versions[1:] if one not in promoted][: 1 - KEPT]:
+                for suffix in ("json", "npz"):
+                    self._path(old, suffix).unlink(missing_ok=True)
+        return version
+
+    @contextlib.contextmanager
+    def reading(self, version: str) -> Iterator[None]:
+        """Turns what is wrong with the files of *version* into ModelRefusedError."""
+        try:
+            yield
+        except (OSError, ValueError) as exc:
+            raise ModelRefusedError(
+                f"cannot use version {version} of the model {self.name}",
+                why=f"{exc.filename}: {exc.strerror}" if isinstance(exc, OSError) else str(exc),
+                remedy="install NovaCron again"
+                if version == SHIPPED
+                else "train or promote another; `novacron ml list` shows what there is",
+            ) from exc
+
+    @contextlib.contextmanager
+    def _writing(self) -> Iterator[None]:
+        try:
+            make_directory(self._directory.parent)
+            make_directory(self._directory)
+            remove_leftovers(self._directory)
+            yield
+        except OSError as exc:
+            raise ModelUnavailableError(
+                f"cannot save the model {self.name}",
+                why=f"{self._directory}: {exc.strerror}",
+                remedy="make room there, or let the node write to it",
+            ) from exc
+
+    def _path(self, version: str, suffix: str) -> Path:
+        if version == SHIPPED:
+            return PACKAGED / f"{self.name}.{suffix}"
+        return self._directory / f"{version}.{suffix}"

@@ -1,0 +1,210 @@
+"""The version of one model that is in use: loaded when it is wanted, swapped, set aside when it drifts."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.ml.errors import ModelNotFoundError, ModelRefusedError
+from novacron.ml.registry import SHIPPED, Registry
+from novacron.observe import Counter, Gauge
+from novacron.record import Record
+
+log = logging.getLogger("novacron.ml")
+
+DRIFT: Final = 1.1
+"""Times the loss of the simple rule from which a model is set aside."""
+
+IN_USE = Gauge("novacron_ml_model_usable", "1: the model predicts when it is asked; 0: simple rules stand in.", ("model",))
+DRIFTS = Counter("novacron_ml_drifts_total", "Times that a model was set aside for its loss.", ("model",))
+GAUGES: Final = {
+    "loss": Gauge("novacron_ml_loss", "Recent loss of a model on this node's own data.", ("model",)),
+    "simple_loss": Gauge("novacron_ml_simple_loss", "Loss of the best simple rule on the same data.", ("model",)),
+    "coverage": Gauge("novacron_ml_coverage_ratio", "Share of recent values within the band from 10 to 90 %.", ("model",)),
+    "latency_seconds": Gauge("novacron_ml_latency_seconds", "Time that a recent batch of predictions took.", ("model",)),
+}
+
+
+class Quality(Record):
+    """How a model does on what this node sees. None: not known."""
+
+    samples: int = 0
+    loss: float | None = None
+    simple_loss: float | None = None
+    coverage: float | None = None
+    latency_seconds: float | None = None
+
+
+class Served:
+    """Args:
+    swapped: Awaited whenever :attr:`model` may be another.
+    """
+
+    def __init__(self, registry: Registry, warn: Callable[[str], None], swapped: Callable[[], Awaitable[None]]) -> None:
+        self.name = registry.name
+        self._registry = registry
+        self._warn = warn
+        self._swapped = swapped
+        self._lock = trio.Lock()
+        self._promoted = [SHIPPED]
+        self._damage = ""
+        self._drift = ""
+        self.version: str | None = None
+        self.loaded: Any = None
+        self.quality = Quality()
+
+    @property
+    def model(self) -> Any:
+        """What is to predict now; None: simple rules."""
+        return None if self._drift else self.loaded
+
+    @property
+    def trouble(self) -> str:
+        return self._drift or self._damage
+
+    # --- Choosing ----------------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        """Look at the digests only: a node that predicts nothing does not import numpy."""
+        try:
+            self._promoted = await trio.to_thread.run_sync(self._registry.promoted)
+        except ModelRefusedError as exc:
+            self._damaged(exc)
+        self.version, _ = await self._newest(self._registry.weights)
+        self._publish()
+
+    async def load(self) -> None:
+        """Have the model ready, if any version is sound."""
+        async with self._lock:
+            if self.loaded is None and self.version is not None:
+                self.version, self.loaded = await self._newest(self._read)
+                await self.try_again()
+
+    async def promote(self, version: str | None) -> None:
+        """Use *version*, by default the newest. Raises ModelError, and nothing has changed."""
+        async with self._lock:
+            version = await self._find(version)
+            model = await trio.to_thread.run_sync(self._read, version)
+            again = self._promoted[-1] == version
+            await self._adopt(self._promoted if again else [*self._promoted, version], model)
+
+    async def rollback(self) -> None:
+        """Use the last sound version from before the last promotion. Raises ModelError."""
+        async with self._lock:
+            for count in range(len(self._promoted) - 1, 0, -1):
+                with contextlib.suppress(ModelRefusedError):
+                    model = await trio.to_thread.run_sync(self._read, self._promoted[count - 1])
+                    return await self._adopt(self._promoted[:count], model)
+        raise ModelRefusedError(
+            f"cannot roll back the model {self.name}",
+            why="no sound version was in use before this one",
+            remedy="name one with `novacron ml promote`",
+        )
+
+    async def add(self, weights: bytes, card: JsonObject) -> str:
+        """Keep a new version without using it. Raises ModelError."""
+        async with self._lock:
+            return await trio.to_thread.run_sync(self._registry.add, weights, card, self._promoted)
+
+    async def _adopt(self, promoted: list[str], model: Any) -> None:
+        # What is on the disk and what predicts must not part when a caller goes away.
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(self._registry.note, promoted)
+            self._promoted, self.version, self.loaded = promoted, promoted[-1], model
+            self._damage = ""
+            await self.try_again()
+        log.info("version %s of the model %s is in use", self.version, self.name)
+
+    async def _newest(self, read: Callable[[str], Any]) -> tuple[str | None, Any]:
+        """The version promoted last of those that can be *read*, and what that gave."""
+        for version in reversed(self._promoted):
+            try:
+                return version, await trio.to_thread.run_sync(read, version)
+            except ModelRefusedError as exc:
+                self._damaged(exc)
+        return None, None
+
+    def _read(self, version: str) -> Any:
+        from novacron.ml.weights import unpack
+
+        with self._registry.reading(version):
+            return unpack(self.name, self._registry.weights(version))
+
+    def _damaged(self, exc: ModelRefusedError) -> None:
+        self._damage = str(exc)
+        self._warn(self._damage)
+        log.warning("%s", exc)
+
+    async def _find(self, typed: str | None) -> str:
+        versions = await trio.to_thread.run_sync(self._registry.versions)
+        version = typed.lower().removeprefix("v") if typed else versions[-1]
+        if version not in versions:
+            raise ModelNotFoundError(
+                f"the model {self.name} has no version {typed}", remedy=f"name one of {', '.join(versions)}"
+            )
+        return version
+
+    # --- Drift -------------------------------------------------------------------------------------
+
+    async def judge(self, quality: Quality, enough: int) -> None:
+        """Set the model aside, or take it back, if *quality* rests on *enough* samples."""
+        self.quality = quality
+        loss, simple = quality.loss, quality.simple_loss
+        if quality.samples >= enough and loss is not None and simple is not None:
+            if loss > DRIFT * simple and not self._drift:
+                self._drift = (
+                    f"the model {self.name} does not fit this node: its loss is {loss:.3g}, that of a simple "
+                    f"rule {simple:.3g}. `novacron ml train {self.name}` learns from this node"
+                )
+                log.warning("%s", self._drift)
+                DRIFTS.inc(self.name)
+                await self._swapped()
+            elif loss <= simple and self._drift:
+                self._drift = ""
+                await self._swapped()
+        self._publish()
+
+    async def try_again(self) -> None:
+        """Forget how the model did."""
+        self._drift, self.quality = "", Quality()
+        self._publish()
+        await self._swapped()
+
+    def _publish(self) -> None:
+        IN_USE.set(float(self.version is not None and not self._drift), self.name)
+        for field, gauge in GAUGES.items():
+            if (value := getattr(self.quality, field)) is None:
+                gauge.remove(self.name)
+            else:
+                gauge.set(value, self.name)
+
+    # --- Showing -----------------------------------------------------------------------------------
+
+    async def view(self, version: str | None = None) -> JsonObject:
+        """With all versions, or with that one. Raises ModelNotFoundError."""
+        only = [await self._find(version)] if version else None
+        versions = await trio.to_thread.run_sync(
+            lambda: [self._described(one) for one in only or self._registry.versions()]
+        )
+        return {
+            "name": self.name,
+            "version": self.version,
+            "state": "missing" if self.version is None else "drifted" if self._drift else "active",
+            "why": self.trouble,
+            "quality": self.quality._asdict(),
+            "versions": versions,
+        }
+
+    def _described(self, version: str) -> JsonObject:
+        found: JsonObject = {"version": version, "card": {}, "problem": ""}
+        try:
+            found["card"] = self._registry.card(version)
+            self._registry.weights(version)
+        except ModelRefusedError as exc:
+            found["problem"] = exc.why
+        return found

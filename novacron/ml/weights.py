@@ -1,0 +1,32 @@
+"""Models as bytes: numpy's ``.npz``, arrays of numbers and no code. Blocks, and imports numpy."""
+
+from __future__ import annotations
+
+import io
+from typing import Any
+
+import numpy
+
+from novacron.dwcp.pba.model import Model
+from novacron.placement.lifetimes import Curves
+
+_CLASSES: dict[str, type[Model | Curves]] = {"bandwidth": Model, "lifetimes": Curves}
+
+
+def pack(model: Model | Curves) -> bytes:
+    file = io.BytesIO()
+    arrays: dict[str, Any] = dict(model.arrays())
+    numpy.savez_compressed(file, **arrays)
+    return file.getvalue()
+
+
+def unpack(name: str, weights: bytes) -> Any:
+    """The model of that *name*, once it has made a test prediction. Raises ValueError."""
+    try:
+        with numpy.load(io.BytesIO(weights), allow_pickle=False) as arrays:
+            model = _CLASSES[name].from_arrays(dict(arrays))
+        model.check()
+    except Exception as exc:
+        # zipfile, zlib and numpy have no error in common.
+        raise ValueError(f"it does not predict ({exc})") from exc
+    return model
