@@ -1,0 +1,139 @@
+"""Hands the models to those who predict with them, watches how they do, and has new ones trained."""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.ml.errors import ModelNotFoundError, ModelRefusedError
+from novacron.ml.registry import Registry
+from novacron.ml.serving import Quality, Served
+from novacron.ml.training import FEWEST_LIVES, run_training
+
+if TYPE_CHECKING:
+    from novacron.dwcp import Dwcp
+    from novacron.placement.lifetimes import Curves
+
+LOOK: Final = 10.0
+"""Seconds between two looks at how the bandwidth model does."""
+FEWEST_PREDICTIONS: Final = 300
+"""Of bandwidth, before their loss counts."""
+AGAIN: Final = 900.0
+"""Seconds until a drifted bandwidth model is tried again, and between two judgements of the lifetimes."""
+
+OwnLives = Callable[[], Awaitable[Sequence[tuple[int, float, bool]]]]
+"""Kind, seconds lived and whether it ended, of this node's machines, the oldest first."""
+
+
+class Engine:
+    def __init__(self, root: Path, warn: Callable[[str], None], dwcp: Dwcp | None) -> None:
+        self._dwcp = dwcp
+        self._bandwidth = Served(Registry(root, "bandwidth"), warn, self._hand_over)
+        self._lifetimes = Served(Registry(root, "lifetimes"), warn, self._judge_anew)
+        self.models = (self._bandwidth, self._lifetimes)
+        self._handed_at = self._judged_at = -inf
+
+    async def open(self) -> None:
+        for served in self.models:
+            await served.open()
+
+    def model(self, name: str) -> Served:
+        """Raises ModelNotFoundError."""
+        for served in self.models:
+            if served.name == name.lower():
+                return served
+        raise ModelNotFoundError(f"there is no model {name}", remedy="name bandwidth or lifetimes")
+
+    def troubles(self) -> str:
+        return "; ".join(served.trouble for served in self.models if served.trouble)
+
+    # --- Bandwidth ---------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        if self._dwcp is None:
+            return
+        pba, served = self._dwcp.pba, self._bandwidth
+        await pba.wanted()
+        await served.load()
+        while True:
+            before = served.model, pba.quality()
+            await trio.sleep(LOOK)
+            if served.model is not served.loaded:
+                # A model that predicts nothing has no loss that could get better.
+                if trio.current_time() - self._handed_at >= AGAIN:
+                    await served.try_again()
+            # Until the next sample the figures are those of the model before.
+            elif served.model is before[0] and (found := pba.quality()) != before[1]:
+                names = ("model_loss", "simple_loss", "coverage", "latency_seconds")
+                quality = Quality(found.get("count", 0), *map(found.get, names))
+                await served.judge(quality, FEWEST_PREDICTIONS)
+
+    async def _hand_over(self) -> None:
+        self._handed_at = trio.current_time()
+        if self._dwcp is not None:
+            await self._dwcp.pba.use(self._bandwidth.model)
+
+    # --- Lifetimes ---------------------------------------------------------------------------------
+
+    async def lifetimes(self, lives: OwnLives) -> Curves | None:
+        """The curves to place by; None: there are none, or the machines of this node belie them."""
+        served = self._lifetimes
+        await served.load()
+        curves = served.loaded
+        if curves is not None and trio.current_time() - self._judged_at >= AGAIN:
+            quality = await trio.to_thread.run_sync(_judged, curves, await lives())
+            if curves is served.loaded:
+                await served.judge(quality, FEWEST_LIVES)
+                self._judged_at = trio.current_time()
+        found: Curves | None = served.model
+        return found
+
+    async def _judge_anew(self) -> None:
+        self._judged_at = -inf
+
+    # --- Training ----------------------------------------------------------------------------------
+
+    async def train(
+        self, name: str, seed: int, traces: str | None, lives: OwnLives, progress: Callable[[float], None]
+    ) -> JsonObject:
+        """Keep a new version, learned from *traces* or else from this node. Raises ModelError."""
+        served = self.model(name)
+        job: JsonObject = {"model": served.name, "seed": seed, "traces": traces}
+        if served is self._lifetimes:
+            if traces:
+                raise ModelRefusedError(
+                    "cannot train the model lifetimes from traces",
+                    why="it learns from the machines of this node",
+                    remedy="leave out --traces",
+                )
+            job["lives"] = await lives()
+        elif not traces:
+            series = await self._dwcp.pba.series() if self._dwcp else {}
+            job["series"] = [series[peer] for peer in sorted(series)]
+        await served.load()
+        made = await run_training(job, served.loaded, progress)
+        return {
+            "model": served.name,
+            "version": await served.add(base64.b64decode(made["weights"]), made["card"]),
+            "figures": made["card"]["figures"],
+            "better": made["better"],
+        }
+
+
+def _judged(curves: Curves, rows: Sequence[Sequence[float]]) -> Quality:
+    from novacron.placement.lifetimes import Curves, Lives
+
+    if not rows:
+        return Quality()
+    lives = Lives.of(rows)
+    began = time.perf_counter()
+    loss = curves.loss(lives)
+    took = time.perf_counter() - began
+    return Quality(len(rows), loss, Curves.ageless(lives).loss(lives), None, took)

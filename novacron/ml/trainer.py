@@ -1,0 +1,89 @@
+"""The process that trains one model, see :mod:`novacron.ml.training`."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import numpy
+
+from novacron.component import JsonObject
+from novacron.dwcp.pba import training
+from novacron.dwcp.pba.model import Model
+from novacron.dwcp.pba.traces import read_traces
+from novacron.ml.training import FEWEST_LIVES
+from novacron.ml.weights import pack, unpack
+from novacron.placement.lifetimes import Curves, Lives
+
+
+def train(job: JsonObject) -> JsonObject:
+    """Raises ValueError, OSError: the data will not do."""
+    active = job["active"] and unpack(job["model"], base64.b64decode(job["active"]))
+    learn = _bandwidth if job["model"] == "bandwidth" else _lifetimes
+    model, data, figures = learn(job, active)
+    model.check()
+    return {
+        "weights": base64.b64encode(pack(model)).decode(),
+        "better": all(value < 1 for name, value in figures.items() if name.endswith(("_to_simple", "_to_active"))),
+        "card": {
+            "data": data,
+            "licence": "that of the data",
+            "date": time.strftime("%Y-%m-%d"),
+            "seed": job["seed"],
+            "figures": {name: round(value, 4) for name, value in figures.items()},
+        },
+    }
+
+
+def _bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str, dict[str, float]]:
+    if job["traces"]:
+        series = [trace.rates for trace in read_traces(Path(job["traces"]))]
+    else:
+        series = [numpy.array(rates, float) for rates in job["series"]]
+    model, figures = training.train(series, seed=job["seed"], progress=lambda done: _say(done=done))
+    series = [rates for rates in series if training.learned_length(len(rates))]
+    if active:
+        before = training.judge(active, series)["mae_to_simple"]
+        figures["mae_to_active"] = figures["mae_to_simple"] / max(before, 1e-4)
+    return model, f"{sum(map(len, series))} seconds of {job['traces'] or 'the links of this node'}", figures
+
+
+def _lifetimes(job: JsonObject, active: Curves | None) -> tuple[Curves, str, dict[str, float]]:
+    rows = job["lives"]
+    if len(rows) < FEWEST_LIVES:
+        raise ValueError(f"it takes {FEWEST_LIVES} machines, present or deleted, and this node has had {len(rows)}")
+    cut = len(rows) * 4 // 5
+    learned, held_out = Lives.of(rows[:cut]), Lives.of(rows[cut:])
+    curves = Curves.fit(learned)
+    figures = {"judged_samples": len(rows) - cut, "loss": curves.loss(held_out)}
+    for name, other in (("simple", Curves.ageless(learned)), ("active", active)):
+        if other:
+            figures[f"loss_to_{name}"] = round(figures["loss"] / max(other.loss(held_out), 1e-9), 4)
+    return curves, f"{len(rows)} machines of this node", figures
+
+
+def _say(**words: Any) -> None:
+    sys.stdout.write(json.dumps(words) + "\n")
+    sys.stdout.flush()
+
+
+def main() -> None:
+    # If the node is killed, the next word to it ends this process.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    os.nice(5)
+    try:
+        _say(**train(json.load(sys.stdin)))
+    except ValueError as exc:
+        _say(refused=str(exc))
+    except OSError as exc:
+        _say(refused=f"{exc.filename}: {exc.strerror}")
+
+
+if __name__ == "__main__":
+    main()
