@@ -129,7 +129,15 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 def known(vms: Sequence[Vm], now: float) -> Lives:
     """What could be known of *vms* at that time."""
     return Lives.of(
-        [(_kind(vm.cpus, vm.memory_gb, vm.rank), min(vm.ended, now) - vm.created, vm.ended <= now) for vm in vms if vm.created < now]
+        [
+            (
+                _kind(vm.cpus, vm.memory_gb, vm.rank),
+                min(vm.ended, now) - vm.created,
+                vm.ended <= now,
+            )
+            for vm in vms
+            if vm.created < now
+        ]
     )
 
 
@@ -152,7 +160,9 @@ def _ship(directory: Path, vms: Sequence[Vm], figures: dict[str, float]) -> None
     (directory / "lifetimes.json").write_text(json.dumps(card, indent=2) + "\n")
 
 
-def _compare(vms: Sequence[Vm], hosts: int, seed: int, curves: Curves, learned: Lives) -> dict[str, Any]:
+def _compare(
+    vms: Sequence[Vm], hosts: int, seed: int, curves: Curves, learned: Lives
+) -> dict[str, Any]:
     """The same machines in every way."""
     lives = [vm.ended - vm.created for vm in vms]
     random.Random(seed).shuffle(lives)
@@ -245,7 +255,9 @@ class Learned(Product):
     def __init__(self, vms: Sequence[Vm], hosts: int, curves: Curves) -> None:
         super().__init__(vms, hosts)
         kinds = [_kind(vm.cpus, vm.memory_gb, vm.rank) for vm in vms]
-        self._needs = [need._replace(life=(kind, 0.0)) for need, kind in zip(self._needs, kinds, strict=True)]
+        self._needs = [
+            need._replace(life=(kind, 0.0)) for need, kind in zip(self._needs, kinds, strict=True)
+        ]
         self._curves = curves
         self._kinds = numpy.array(kinds)
         self._created = numpy.array([vm.created for vm in vms])
@@ -265,7 +277,11 @@ class Learned(Product):
     def age(self, now: float) -> None:
         on = numpy.flatnonzero(self._places >= 0)
         self.fleet.outlook = Outlook(
-            self._curves, len(self.fleet.hosts), self._kinds[on], now - self._created[on], self._places[on]
+            self._curves,
+            len(self.fleet.hosts),
+            self._kinds[on],
+            now - self._created[on],
+            self._places[on],
         )
 
 
@@ -341,7 +357,8 @@ def as_text(result: dict[str, Any]) -> str:
         f"{'machines':>9}" + "".join(f"  {name}" for name in PLACERS),
     ]
     lines += [
-        f"{row['vms']:>9}" + "".join(f"{row[name]['hosts']:>{len(name) + 2}.1f}" for name in PLACERS)
+        f"{row['vms']:>9}"
+        + "".join(f"{row[name]['hosts']:>{len(name) + 2}.1f}" for name in PLACERS)
         for row in result["samples"]
     ]
     lines += [

@@ -29,6 +29,11 @@ class DataDirectory(Record):
         return self.root / "boot"
 
     @property
+    def models(self) -> Path:
+        """Versions of models that were trained here."""
+        return self.root / "models"
+
+    @property
     def secrets(self) -> Path:
         return self.root / "secrets"
 

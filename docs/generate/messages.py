@@ -37,6 +37,7 @@ TITLES = {
     "environment": "Environment, identity and resources",
     "http": "HTTP listeners (REST interface and metrics)",
     "log": "Logger",
+    "ml": "Models",
     "monitoring": "Monitoring",
     "network": "Network",
     "node": "The node's process",

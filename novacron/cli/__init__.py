@@ -56,6 +56,7 @@ COMMANDS = {
     "pool": "pool",
     "node": "capacity",
     "rebalance": "rebalance",
+    "ml": "ml",
     "help": "help",
     "completion": "completion",
 }
@@ -67,6 +68,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "ml": "list",
     "node": "capacity",
     "cluster": "status",
 }

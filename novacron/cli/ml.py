@@ -7,7 +7,13 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.actions import add_group, add_node_action, add_shared_options, add_task_options, part
+from novacron.cli.actions import (
+    add_group,
+    add_node_action,
+    add_shared_options,
+    add_task_options,
+    part,
+)
 from novacron.cli.client import client_for
 from novacron.cli.following import Task, Work
 from novacron.cli.stored import Subparsers
@@ -28,38 +34,66 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     add_node_action(
-        actions, "list", list_models, "list the models and their versions",
+        actions,
+        "list",
+        list_models,
+        "list the models and their versions",
         "List the versions of each model, and say which is in use.",
         [("novacron ml list --node node-b", "those of another node")],
     )
     showing = add_node_action(
-        actions, "show", show, "show a model's card, and how it does",
+        actions,
+        "show",
+        show,
+        "show a model's card, and how it does",
         "Show what a version was trained on, its figures, and how the model does on this node.",
         [("novacron ml show lifetimes", "the version in use")],
     )
     training = add_node_action(
-        actions, "train", train, "train a new version",
+        actions,
+        "train",
+        train,
+        "train a new version",
         "Learn from the first four fifths of what the node has seen, and judge on the rest. The same data\n"
         "and seed give the same version. It is not used until it is promoted.",
         [("novacron ml train bandwidth --traces /srv/traces", "from files on the node")],
     )
     promoting = add_node_action(
-        actions, "promote", promote, "use a version from now on",
+        actions,
+        "promote",
+        promote,
+        "use a version from now on",
         "Use a version at once, if its digest is right and it passes a test prediction.",
         [("novacron ml promote bandwidth shipped", "the one that came with the release")],
     )
     back = add_node_action(
-        actions, "rollback", rollback, "take back the last promotion",
+        actions,
+        "rollback",
+        rollback,
+        "take back the last promotion",
         "Use the version from before the last promotion. Given again, it goes further back.",
         [("novacron ml rollback bandwidth", "as before")],
     )
     for parser in (showing, training, promoting, back):
         parser.add_argument("model", metavar="MODEL", help="bandwidth or lifetimes")
     for parser, default in ((showing, "the one in use"), (promoting, "the newest")):
-        parser.add_argument("which", nargs="?", metavar="VERSION", help=f"a number, or shipped (default: {default})")
-    training.add_argument("--traces", type=os.path.abspath, metavar="PATH", help="learn bandwidth from this file or directory on the node; takes the role admin")
-    training.add_argument("--seed", type=int, default=0, metavar="N", help="of the random numbers (default: 0)")
-    training.add_argument("--promote", action="store_true", help="use it if it beats the version in use and the simple rules")
+        parser.add_argument(
+            "which", nargs="?", metavar="VERSION", help=f"a number, or shipped (default: {default})"
+        )
+    training.add_argument(
+        "--traces",
+        type=os.path.abspath,
+        metavar="PATH",
+        help="learn bandwidth from this file or directory on the node; takes the role admin",
+    )
+    training.add_argument(
+        "--seed", type=int, default=0, metavar="N", help="of the random numbers (default: 0)"
+    )
+    training.add_argument(
+        "--promote",
+        action="store_true",
+        help="use it if it beats the version in use and the simple rules",
+    )
     add_task_options(training)
     add_shared_options(actions)
 
@@ -70,7 +104,13 @@ def list_models(args: argparse.Namespace) -> int:
         print(as_json(answer))
         return 0
     rows = [
-        [model["name"], one["version"], _state(model, one), one["card"].get("date"), str(one["card"].get("sha256", ""))[:12]]
+        [
+            model["name"],
+            one["version"],
+            _state(model, one),
+            one["card"].get("date"),
+            str(one["card"].get("sha256", ""))[:12],
+        ]
         for model in answer["models"]
         for one in model["versions"]
     ]
@@ -98,14 +138,11 @@ def show(args: argparse.Namespace) -> int:
     shown = {"model": model["name"], "version": one["version"], "state": _state(model, one)}
     if why := one["problem"] or model["why"]:
         shown["why"] = why
-    shown |= {name: one["card"][name] for name in _CARD if name in one["card"]}
+    shown |= one["card"]
     if used and model["quality"]["samples"]:
         shown["on this node"] = model["quality"]
     print(pairs(shown))
     return 0
-
-
-_CARD = ("date", "data", "licence", "seed", "sha256", "method", "figures")
 
 
 def train(args: argparse.Namespace) -> int:
@@ -119,7 +156,9 @@ def _trained(task: Task) -> str:
     result = task["result"]
     name, version = result["model"], result["version"]
     verdict = "beats" if result["better"] else "does not beat"
-    use = "it is in use" if result["promoted"] else f"`novacron ml promote {name} {version}` uses it"
+    use = (
+        "it is in use" if result["promoted"] else f"`novacron ml promote {name} {version}` uses it"
+    )
     return (
         f"version {version} of {name} {verdict} the best so far on held-out data; {use}\n"
         + pairs(result["figures"], 2)
@@ -136,5 +175,7 @@ def rollback(args: argparse.Namespace) -> int:
 
 def _swap(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
     model = client_for(args).post(f"models/{part(args.model)}/{action}", body)
-    print(as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use")
+    print(
+        as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use"
+    )
     return 0

@@ -82,6 +82,10 @@ class OrchestrationSettings(Section):
         le=1,
         description="Share of a host's processors or memory up to which new machines fill it before the next one; 0 spreads them evenly.",
     )
+    by_lifetimes: bool = Field(
+        True,
+        description="Whether a machine goes where others are expected to stay as long as it, so that hosts become empty.",
+    )
     rebalance_after: Annotated[float, "seconds"] = Field(
         0.0,
         ge=0,

@@ -6,7 +6,15 @@ from typing import TYPE_CHECKING, ClassVar
 
 import trio
 
-from novacron.component import Announcer, Criticality, Health, HealthDepth, HealthState, NodeView, Phase
+from novacron.component import (
+    Announcer,
+    Criticality,
+    Health,
+    HealthDepth,
+    HealthState,
+    NodeView,
+    Phase,
+)
 from novacron.data_directory import DataDirectory
 from novacron.dwcp import Dwcp
 

@@ -101,7 +101,12 @@ class Engine:
     # --- Training ----------------------------------------------------------------------------------
 
     async def train(
-        self, name: str, seed: int, traces: str | None, lives: OwnLives, progress: Callable[[float], None]
+        self,
+        name: str,
+        seed: int,
+        traces: str | None,
+        lives: OwnLives,
+        progress: Callable[[float], None],
     ) -> JsonObject:
         """Keep a new version, learned from *traces* or else from this node. Raises ModelError."""
         served = self.model(name)

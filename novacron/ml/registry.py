@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import io
 import json
+import zipfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -20,12 +22,24 @@ from novacron.sealed import read_sealed, write_sealed
 SHIPPED: Final = "shipped"
 """The version that comes with the release."""
 PACKAGED = Path(__file__).with_name(SHIPPED)
+CARD: Final = ("date", "data", "licence", "seed", "sha256", "method", "figures")
 KEPT: Final = 20
 """Promotions that can be taken back, and versions that are kept besides these."""
 
 
 def digest(weights: bytes) -> str:
     return hashlib.sha256(weights).hexdigest()
+
+
+def _intact(weights: bytes, sha256: str | None) -> bool:
+    """Without a digest on the card, the checksums within the archive have to do."""
+    if sha256 is not None:
+        return digest(weights) == sha256
+    try:
+        return zipfile.ZipFile(io.BytesIO(weights)).testzip() is None
+    except Exception:
+        # zipfile and zlib have no error in common.
+        return False
 
 
 class Registry:
@@ -46,8 +60,8 @@ class Registry:
         with self.reading(version):
             with contextlib.suppress(ValueError):
                 card = json.loads(self._path(version, "json").read_bytes())
-                if isinstance(card, dict) and "sha256" in card:
-                    return card
+                if isinstance(card, dict) and ("sha256" in card or version == SHIPPED):
+                    return {name: card[name] for name in CARD if name in card}
             raise ValueError("its card is damaged")
 
     def weights(self, version: str) -> bytes:
@@ -55,8 +69,8 @@ class Registry:
         with self.reading(version):
             path = self._path(version, "npz")
             weights = path.read_bytes()
-            if digest(weights) != self.card(version)["sha256"]:
-                raise ValueError(f"{path} is damaged, its digest is not that of its card")
+            if not _intact(weights, self.card(version).get("sha256")):
+                raise ValueError(f"{path} is damaged, its checksum is wrong")
             return weights
 
     def promoted(self) -> list[str]:

@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.ml.errors import ModelNotFoundError, ModelRefusedError
-from novacron.ml.registry import SHIPPED, Registry
+from novacron.ml.registry import SHIPPED, Registry, digest
 from novacron.observe import Counter, Gauge
 from novacron.record import Record
 
@@ -20,13 +20,29 @@ log = logging.getLogger("novacron.ml")
 DRIFT: Final = 1.1
 """Times the loss of the simple rule from which a model is set aside."""
 
-IN_USE = Gauge("novacron_ml_model_usable", "1: the model predicts when it is asked; 0: simple rules stand in.", ("model",))
-DRIFTS = Counter("novacron_ml_drifts_total", "Times that a model was set aside for its loss.", ("model",))
+IN_USE = Gauge(
+    "novacron_ml_model_usable",
+    "1: the model predicts when it is asked; 0: simple rules stand in.",
+    ("model",),
+)
+DRIFTS = Counter(
+    "novacron_ml_drifts_total", "Times that a model was set aside for its loss.", ("model",)
+)
 GAUGES: Final = {
-    "loss": Gauge("novacron_ml_loss", "Recent loss of a model on this node's own data.", ("model",)),
-    "simple_loss": Gauge("novacron_ml_simple_loss", "Loss of the best simple rule on the same data.", ("model",)),
-    "coverage": Gauge("novacron_ml_coverage_ratio", "Share of recent values within the band from 10 to 90 %.", ("model",)),
-    "latency_seconds": Gauge("novacron_ml_latency_seconds", "Time that a recent batch of predictions took.", ("model",)),
+    "loss": Gauge(
+        "novacron_ml_loss", "Recent loss of a model on this node's own data.", ("model",)
+    ),
+    "simple_loss": Gauge(
+        "novacron_ml_simple_loss", "Loss of the best simple rule on the same data.", ("model",)
+    ),
+    "coverage": Gauge(
+        "novacron_ml_coverage_ratio",
+        "Share of recent values within the band from 10 to 90 %.",
+        ("model",),
+    ),
+    "latency_seconds": Gauge(
+        "novacron_ml_latency_seconds", "Time that a recent batch of predictions took.", ("model",)
+    ),
 }
 
 
@@ -45,7 +61,12 @@ class Served:
     swapped: Awaited whenever :attr:`model` may be another.
     """
 
-    def __init__(self, registry: Registry, warn: Callable[[str], None], swapped: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        warn: Callable[[str], None],
+        swapped: Callable[[], Awaitable[None]],
+    ) -> None:
         self.name = registry.name
         self._registry = registry
         self._warn = warn
@@ -145,7 +166,8 @@ class Served:
         version = typed.lower().removeprefix("v") if typed else versions[-1]
         if version not in versions:
             raise ModelNotFoundError(
-                f"the model {self.name} has no version {typed}", remedy=f"name one of {', '.join(versions)}"
+                f"the model {self.name} has no version {typed}",
+                remedy=f"name one of {', '.join(versions)}",
             )
         return version
 
@@ -204,7 +226,7 @@ class Served:
         found: JsonObject = {"version": version, "card": {}, "problem": ""}
         try:
             found["card"] = self._registry.card(version)
-            self._registry.weights(version)
+            found["card"]["sha256"] = digest(self._registry.weights(version))
         except ModelRefusedError as exc:
             found["problem"] = exc.why
         return found

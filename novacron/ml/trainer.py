@@ -30,7 +30,11 @@ def train(job: JsonObject) -> JsonObject:
     model.check()
     return {
         "weights": base64.b64encode(pack(model)).decode(),
-        "better": all(value < 1 for name, value in figures.items() if name.endswith(("_to_simple", "_to_active"))),
+        "better": all(
+            value < 1
+            for name, value in figures.items()
+            if name.endswith(("_to_simple", "_to_active"))
+        ),
         "card": {
             "data": data,
             "licence": "that of the data",
@@ -51,13 +55,19 @@ def _bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str, dict[
     if active:
         before = training.judge(active, series)["mae_to_simple"]
         figures["mae_to_active"] = figures["mae_to_simple"] / max(before, 1e-4)
-    return model, f"{sum(map(len, series))} seconds of {job['traces'] or 'the links of this node'}", figures
+    return (
+        model,
+        f"{sum(map(len, series))} seconds of {job['traces'] or 'the links of this node'}",
+        figures,
+    )
 
 
 def _lifetimes(job: JsonObject, active: Curves | None) -> tuple[Curves, str, dict[str, float]]:
     rows = job["lives"]
     if len(rows) < FEWEST_LIVES:
-        raise ValueError(f"it takes {FEWEST_LIVES} machines, present or deleted, and this node has had {len(rows)}")
+        raise ValueError(
+            f"it takes {FEWEST_LIVES} machines, present or deleted, and this node has had {len(rows)}"
+        )
     cut = len(rows) * 4 // 5
     learned, held_out = Lives.of(rows[:cut]), Lives.of(rows[cut:])
     curves = Curves.fit(learned)

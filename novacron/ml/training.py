@@ -23,7 +23,9 @@ FEWEST_LIVES: Final = 50
 """Machines that curves are learned from or judged by."""
 
 
-async def run_training(job: JsonObject, active: Any, progress: Callable[[float], None]) -> JsonObject:
+async def run_training(
+    job: JsonObject, active: Any, progress: Callable[[float], None]
+) -> JsonObject:
     """The new ``weights``, their ``card``, and whether they are ``better`` than the *active* model and the
     simple rules. Raises ModelError."""
     start = partial(
@@ -49,7 +51,9 @@ async def run_training(job: JsonObject, active: Any, progress: Callable[[float],
         raise ModelRefusedError(
             f"cannot train the model {job['model']}",
             why=said["refused"],
-            remedy="name other traces on the node" if job["traces"] else "train when the node has seen more",
+            remedy="name other traces on the node"
+            if job["traces"]
+            else "train when the node has seen more",
         )
     if "weights" not in said:
         raise ModelUnavailableError(

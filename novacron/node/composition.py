@@ -1,7 +1,4 @@
-"""The composition root: which components make a node, from which settings.
-
-The ML engine is not here yet: a component that is not real is not registered.
-"""
+"""The composition root: which components make a node, from which settings."""
 
 from __future__ import annotations
 
@@ -52,6 +49,7 @@ def component_classes() -> list[type[Component]]:
     from novacron.dwcp import Dwcp
     from novacron.environment import Environment, Identity, Resources
     from novacron.log import Logger
+    from novacron.ml.component import Ml
     from novacron.monitoring import Monitoring
     from novacron.network import Network
     from novacron.node.ready import (
@@ -78,6 +76,7 @@ def component_classes() -> list[type[Component]]:
         Anchoring,
         State,
         Dwcp,
+        Ml,
         Orchestration,
         Api,
         Monitoring,

@@ -8,6 +8,7 @@ from collections.abc import Collection
 import trio
 
 from novacron.orchestration.inventory import Inventory
+from novacron.orchestration.learning import ending
 from novacron.orchestration.power import Power
 from novacron.orchestration.tasks import Running, Task, Tasks
 from novacron.orchestration.views import summary
@@ -117,8 +118,10 @@ class Building:
             )
 
     async def _delete(self, running: Running) -> None:
-        await self.remove(running.task.arguments["id"])
-        await running.commit()
+        id = running.task.arguments["id"]
+        machine = self._inventory.machines.get(id)
+        await self.remove(id)
+        await running.commit(*([ending(machine)] if machine else ()))
 
     async def remove(self, id: str) -> None:
         """End a machine, and remove its files and its record. Harmless when there is none."""

@@ -29,6 +29,7 @@ from novacron.data_directory import DataDirectory
 from novacron.dwcp import Dwcp
 from novacron.environment import Environment, Identity
 from novacron.errors import NovaCronError
+from novacron.ml.component import Ml
 from novacron.network import Network
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
     from novacron.orchestration.images import Images
+    from novacron.orchestration.learning import Learning
     from novacron.orchestration.machines import Machines
     from novacron.orchestration.moving.draining import Drains
     from novacron.orchestration.moving.leaving import Leaving
@@ -66,6 +68,7 @@ class Orchestration(Announcer, ObservableComponent):
     machines: Machines
     images: Images
     tasks: Tasks
+    learning: Learning
     events: Events
     peers: Peers
     host: OwnHost
@@ -87,12 +90,14 @@ class Orchestration(Announcer, ObservableComponent):
         dwcp: Dwcp | None,
         environment: Environment | None = None,
         state: State | None = None,
+        ml: Ml | None = None,
     ) -> None:
         self._identity = identity
         self._environment = environment
         self._network = network
         self._state = state
         self._dwcp = dwcp
+        self._ml = ml
         self._settings = settings
         self._vm_settings = vm_settings
         self._data = data
@@ -154,6 +159,8 @@ class Orchestration(Announcer, ObservableComponent):
         own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
         parts = Parts(self._vm_settings, self._settings, self._data, self.peers, own.name)
+        self.learning = parts.learning
+        self.learning.ml = self._ml
         swarm = Swarm(
             own,
             parts,

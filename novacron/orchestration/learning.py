@@ -74,7 +74,9 @@ class Learning:
     places: Whether lifetimes count in placement.
     """
 
-    def __init__(self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool) -> None:
+    def __init__(
+        self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool
+    ) -> None:
         self._records = records
         self._inventory = inventory
         self._tasks = tasks
@@ -86,7 +88,9 @@ class Learning:
         """Raises ModelUnavailableError."""
         if self.ml is None or not self.ml.available:
             raise ModelUnavailableError(
-                "this node has no models", why="its component ml does not serve", remedy="`novacron components` says why"
+                "this node has no models",
+                why="its component ml does not serve",
+                remedy="`novacron components` says why",
             )
         return await self.ml.engine()
 
@@ -101,8 +105,14 @@ class Learning:
 
         return await trio.to_thread.run_sync(rows)
 
+    def life(self, machine: Machine) -> tuple[int, float]:
+        """``Need.life`` of a machine of this node."""
+        return classified({life_of(one) for one in (machine, *self._inventory.machines.values())})[
+            life_of(machine)
+        ]
+
     async def foresee(
-        self, fleet: Fleet, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life]
+        self, fleet: Fleet, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life] = ()
     ) -> dict[str, tuple[int, float]]:
         """Tell *fleet* when its hosts will be empty. Returns ``Need.life`` of those *coming*, by name; nothing
         where there is no model.

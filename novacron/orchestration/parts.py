@@ -22,6 +22,7 @@ from novacron.orchestration.events import Events
 from novacron.orchestration.images import Images
 from novacron.orchestration.inventory import Inventory
 from novacron.orchestration.layers import Layers
+from novacron.orchestration.learning import Learning
 from novacron.orchestration.machines import Machines
 from novacron.orchestration.moving.arriving import Arriving
 from novacron.orchestration.moving.indexing import Indexing
@@ -50,6 +51,7 @@ class Parts:
         self.pools = Pools(vm_settings, data)
         self.inventory = Inventory(self.records, self.events.publish)
         self.tasks = Tasks(self.records, self.events, settings)
+        self.learning = Learning(self.records, self.inventory, self.tasks, settings.by_lifetimes)
         self.admission = Admission(vm_settings, self.records)
         self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._changed)
         self.power = Power(

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
+from novacron.ml.engine import Engine
 from novacron.orchestration.hosts.forwarding import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.status import HostStatus
@@ -105,6 +108,19 @@ class RebalancingStandIn:
         return SimpleNamespace(id=TASK_ID)
 
 
+class LearningStandIn:
+    """The real engine, with models that are never swapped."""
+
+    async def engine(self) -> Engine:
+        engine = Engine(Path("/nonexistent"), print, None)
+        for served in engine.models:
+            served.promote = served.rollback = AsyncMock()
+        return engine
+
+    async def train(self, arguments: Any, caller: str) -> Any:
+        return SimpleNamespace(id=TASK_ID)
+
+
 class FailoverStandIn:
     def __init__(self) -> None:
         self.given_up: list[str] = []
@@ -127,6 +143,7 @@ class InCluster:
         self.forwarder = Forwarder(line, self.neighbours, self.machines, self.tasks)
         self.placing = PlacingStandIn(self)
         self.rebalancing = RebalancingStandIn()
+        self.learning = LearningStandIn()
         self.failover = FailoverStandIn()
 
     async def tell(self, asked: dict[str, Any]) -> dict[str, Any]:

@@ -36,7 +36,13 @@ BODIES: dict[str, dict[str, Any]] = {
 
 async def call(client: httpx.AsyncClient, row: Operation) -> httpx.Response:
     path = row.path.format(
-        vm="web", image="debian-12", task=TASK_ID, snapshot="before", disk="data", node="gone"
+        vm="web",
+        image="debian-12",
+        task=TASK_ID,
+        snapshot="before",
+        disk="data",
+        node="gone",
+        model="lifetimes",
     )
     body = BODIES.get(row.name)
     return await client.request(row.method, f"/api/v1{path}", json=body)
@@ -58,6 +64,13 @@ def test_every_handler_takes_the_request_of_its_row_and_says_what_it_does() -> N
         assert row.handler.__doc__
         assert set(row.in_path) <= set(row.request_record().model_fields)
     assert len({row.name for row in OPERATIONS}) == len(OPERATIONS)
+
+
+async def test_only_an_admin_has_traces_read(node: Node) -> None:
+    async with calling(node, Role.OPERATOR) as client:
+        answer = await client.post("/api/v1/models/bandwidth/train", json={"traces": "traces"})
+    assert answer.status_code == 403
+    assert "only an admin" in answer.text
 
 
 async def test_viewers_look_and_operators_change(node: Node) -> None:

@@ -62,7 +62,14 @@ def test_machines_that_fit_nowhere_are_counted():
 
 
 def test_who_knows_how_long_machines_live_needs_fewer_hosts(capsys):
-    result = place.measure(SimpleNamespace(trace=INCLUDED, hosts=100, samples=1, share=0.02, ship=None))
+    result = place.measure(
+        SimpleNamespace(trace=INCLUDED, hosts=100, samples=1, share=0.02, ship=None)
+    )
     assert 0.5 < result["oracle_to_first_fit"] < 1
     assert result["samples"][0]["default"]["refused"] == 0
     assert "oracle / first-fit" in place.as_text(result)
+
+
+def test_what_ends_later_is_not_known_to_the_curves():
+    lives = place.known([Vm(0, 100, 1, 2), Vm(0, 900, 1, 2), Vm(600, 700, 1, 2)], 500)
+    assert (list(lives.seconds), list(lives.ended)) == ([100, 500], [True, False])

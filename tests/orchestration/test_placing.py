@@ -10,6 +10,8 @@ import trio
 from novacron.api.answering import Answering
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
+from novacron.data_directory import DataDirectory
+from novacron.ml.component import Ml
 from novacron.orchestration.hosts.status import HostStatus, PoolSpace
 from novacron.orchestration.placing.judging import common_model, fleet, host_of, need_of
 from novacron.orchestration.requests import (
@@ -145,6 +147,25 @@ async def test_what_is_bound_to_a_host_stays_there(pair):
     everywhere = port | {"host_address": "0.0.0.0"}
     wanted = CreateVm(name="x", disk_bytes=MIB, publish=(everywhere,))
     assert (await a.swarm.placing.plan_new(wanted))["node"] == "b"
+
+
+async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
+    a, b = pair
+    await create(a, "job")
+    old = await create(b, "db")
+    await b.inventory.keep(old.model_copy(update={"created_at": old.created_at - 90 * 86400}))
+    wanted = CreateVm(name="x", disk_bytes=MIB, memory_bytes=64 * MIB)
+    assert (await a.swarm.placing.plan_new(wanted))["node"] == "a"
+
+    a.learning.ml = Ml(DataDirectory(tmp_path), SimpleNamespace(warn=pytest.fail), None)
+    a.learning.ml.available = True
+    plan = await a.swarm.placing.plan_new(wanted)
+    assert (plan["node"], plan["decided_by"]) == ("b", "lifetime")
+    assert (await a.drains.plan(DrainNode()))["moves"][0]["node"] == "b"
+
+    await ended(b, await b.machines.delete(DeleteVm(vm="db", force=True), "ann"))
+    [(_, seconds, deleted)] = await b.learning.lives()
+    assert (round(seconds / 86400), deleted) == (90, True)
 
 
 async def test_a_host_that_refuses_is_not_the_last_word(pair):

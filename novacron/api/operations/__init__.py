@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.images import Images
+from novacron.api.operations.models import Models
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation
 from novacron.api.operations.placement import Placement
@@ -36,6 +37,7 @@ _GROUPS = (
     Node,
     Cluster,
     Placement,
+    Models,
     SharedState,
 )
 

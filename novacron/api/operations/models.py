@@ -34,7 +34,9 @@ class Models(Group):
                 why="only an admin may have files of the node read",
                 remedy="leave out --traces to learn from the node's own links",
             )
-        return self._started(await self._orchestration.learning.train(request.model_dump(), str(caller)))
+        return self._started(
+            await self._orchestration.learning.train(request.model_dump(), str(caller))
+        )
 
     async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """Use a version from now on, by default the newest, if it passes a test prediction."""

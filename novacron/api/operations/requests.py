@@ -215,3 +215,29 @@ class JoinRequest(Request):
         max_length=16384,
         description="A certificate request (PKCS #10, PEM) with the URI name urn:novacron:node:<id>, signed by the node's ECDSA key.",
     )
+
+
+class OfModel(Request):
+    """One model."""
+
+    model: str = Field(max_length=64, description="bandwidth or lifetimes.")
+
+
+class OfModelVersion(OfModel):
+    """A version of a model."""
+
+    version: str | None = Field(None, max_length=64, description="A number, or shipped.")
+
+
+class TrainModel(OfModel):
+    """What to learn from."""
+
+    traces: str | None = Field(
+        None,
+        max_length=4096,
+        description="File or directory of bandwidth traces on the node; null: what the node has seen.",
+    )
+    seed: int = Field(0, ge=0, lt=2**32, description="Of the random numbers.")
+    promote: bool = Field(
+        False, description="Use it if it beats the version in use and the simple rules."
+    )

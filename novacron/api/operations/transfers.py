@@ -108,7 +108,9 @@ class Transfers(Group):
         started: Transfer
         if request.direction == "send":
             started = await transfers.send(
-                SendRequest(**common, anywhere=anywhere, codec=request.codec, floor_bps=request.floor_bps)
+                SendRequest(
+                    **common, anywhere=anywhere, codec=request.codec, floor_bps=request.floor_bps
+                )
             )
         else:
             started = await transfers.receive(ReceiveRequest(**common, anywhere=anywhere))
@@ -145,7 +147,9 @@ class Transfers(Group):
         named = ("OfTransfer", "Transfer")
         return (
             row("dwcp.read", "dwcp.read", "GET", "/dwcp", self.dwcp, answer="DwcpView"),
-            Operation("link.list", "dwcp.read", "GET", "/links", self.links, "ListLinks", "LinkList"),
+            Operation(
+                "link.list", "dwcp.read", "GET", "/links", self.links, "ListLinks", "LinkList"
+            ),
             row(
                 "transfer.list",
                 "transfer.read",

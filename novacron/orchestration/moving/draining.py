@@ -30,6 +30,7 @@ class Drains:
     ) -> None:
         self._own = own
         self._inventory = parts.inventory
+        self._learning = parts.learning
         self._power = parts.power
         self._admission = parts.admission
         self._leaving = parts.leaving
@@ -134,6 +135,8 @@ class Drains:
         none does."""
         own = await self._own.status()
         need = need_of(machine, own, runs=machine.id in self._power.guests)
+        if machine.id in self._power.guests:
+            need = need._replace(life=self._learning.life(machine))
         decision = fleet.decide(need)
         beside = ""
         if not decision.candidates:
@@ -157,12 +160,15 @@ class Drains:
     async def _others(self, to: str | None) -> Fleet:
         """The hosts that machines may go to."""
         only = await self._peers.find(to) if to else None
+        neighbours = await self._neighbours.look()
         hosts = [
             host_of_neighbour(one, takes_calls=False)
-            for one in await self._neighbours.look()
+            for one in neighbours
             if only is None or one.node.id == only.id
         ]
-        return await fleet_of(hosts, self._fill_to)
+        fleet = await fleet_of(hosts, self._fill_to)
+        await self._learning.foresee(fleet, {one.node.id: one.machines for one in neighbours})
+        return fleet
 
     async def _tell_room(self, node: str, body: JsonObject) -> JsonObject:
         view = self._admission.view(self._power.running())

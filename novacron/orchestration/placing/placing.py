@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +16,7 @@ from novacron.orchestration.hosts.forwarding import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.learning import Life
 from novacron.orchestration.machines import Machines
 from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.outcome import check_done
@@ -62,6 +64,7 @@ class Placing:
     ) -> None:
         self._machines: Machines = parts.machines
         self._inventory = parts.inventory
+        self._learning = parts.learning
         self._power = parts.power
         self._tasks = parts.tasks
         self._own = own
@@ -141,6 +144,14 @@ class Placing:
             data={image.sha256: image.file_bytes for image in images.values()},
         )
         decided = await fleet(hosts, self._fill_to)
+        if wanted.start:
+            listed = {
+                own.id: self._machines.list(),
+                **{one.node.id: one.machines for one in neighbours},
+            }
+            life = Life(wanted.name, wanted.cpus, wanted.memory_bytes, time.time())
+            lives = await self._learning.foresee(decided, listed, [life])
+            need = need._replace(life=lives.get(wanted.name))
         return wanted, decided.decide(need)
 
     def _named(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:

@@ -8,6 +8,7 @@ from novacron.api.operations.answers.answer import Answer
 from novacron.api.operations.answers.cluster import *  # noqa: F403
 from novacron.api.operations.answers.links import *  # noqa: F403
 from novacron.api.operations.answers.machines import *  # noqa: F403
+from novacron.api.operations.answers.models import *  # noqa: F403
 from novacron.api.operations.answers.node import *  # noqa: F403
 from novacron.api.operations.answers.placement import *  # noqa: F403
 from novacron.api.operations.answers.transfers import *  # noqa: F403

@@ -30,7 +30,9 @@ class MlModel(Answer):
 
     name: str
     version: str | None = Field(description="The one in use; null: none is sound.")
-    state: Literal["active", "drifted", "missing"] = Field(description="Unless it is active, simple rules stand in.")
+    state: Literal["active", "drifted", "missing"] = Field(
+        description="Unless it is active, simple rules stand in."
+    )
     why: str = Field(description="What is wrong; else empty.")
     quality: MlQuality
     versions: list[MlVersion] = Field(description="The oldest first.")

@@ -16,7 +16,7 @@ class PlaceCandidate(Answer):
         description="How much of its processors or memory would be used, whichever is more."
     )
     costs: dict[str, float] = Field(
-        description="What it was judged by, the most important first; less is better. distance: seconds to the machines it works with. fullness: steps. fetching: bytes of images and disks."
+        description="What it was judged by, the most important first; less is better. distance: seconds to the machines it works with. lifetime: per cent that this machine alone will keep the node in use. fullness: steps. fetching: bytes of images and disks."
     )
 
 
@@ -33,8 +33,10 @@ class Placement(Answer):
 
     vm: str
     node: str | None = Field(description="The best node; null: none can take it.")
-    decided_by: Literal["distance", "fullness", "fetching", "order", "room"] | None = Field(
-        description="Why not the second one. order: it is as good, and comes later; room: there is none."
+    decided_by: Literal["distance", "lifetime", "fullness", "fetching", "order", "room"] | None = (
+        Field(
+            description="Why not the second one. order: it is as good, and comes later; room: there is none."
+        )
     )
     candidates: list[PlaceCandidate] = Field(description="The best one first.")
     excluded: list[Unfit]

@@ -1,0 +1,147 @@
+"""Versions, damage, drift and training, with real models and files."""
+
+import shutil
+from types import SimpleNamespace
+
+import numpy
+import pytest
+import trio
+
+from novacron.ml import registry
+from novacron.ml.engine import AGAIN, LOOK, Engine
+from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
+from novacron.ml.serving import GAUGES, IN_USE
+from novacron.ml.weights import pack
+from novacron.orchestration.learning import Life, classified
+from novacron.placement.lifetimes import Curves, Lives
+
+PETS = [(0, 1e7, False)] * 60
+CURVES = Curves.fit(Lives.of(PETS))
+
+
+async def pets():
+    return PETS
+
+
+async def opened(root, pba=None):
+    warnings = []
+    engine = Engine(root, warnings.append, pba and SimpleNamespace(pba=pba))
+    await engine.open()
+    return engine, engine.model("lifetimes"), warnings
+
+
+async def promoted_twice(root):
+    _, served, _ = await opened(root)
+    for _ in range(2):
+        await served.promote(await served.add(pack(CURVES), {}))
+    return served
+
+
+async def test_promotions_outlast_the_node_and_are_taken_back_in_turn(tmp_path):
+    await promoted_twice(tmp_path)
+    _, served, warnings = await opened(tmp_path)
+    assert (served.version, warnings) == ("2", [])
+    for version in ("1", "shipped"):
+        await served.rollback()
+        assert served.version == version
+    with pytest.raises(ModelRefusedError, match="no sound version"):
+        await served.rollback()
+
+
+@pytest.mark.parametrize("content", [b"", b"[]", b"\xff\0"])
+@pytest.mark.parametrize(
+    ("file", "left"), [("2.npz", "1"), ("2.json", "1"), ("promoted", "shipped")]
+)
+async def test_damage_costs_a_warning(tmp_path, file, content, left):
+    await promoted_twice(tmp_path)
+    (tmp_path / "lifetimes" / file).write_bytes(content)
+    _, served, warnings = await opened(tmp_path)
+    await served.load()
+    view = await served.view()
+    assert (view["version"], {view["why"]}) == (left, set(warnings))
+    assert served.model is not None
+
+
+async def test_without_sound_shipped_models_simple_rules_stand_in(tmp_path, monkeypatch):
+    copy = shutil.copytree(registry.PACKAGED, tmp_path / "shipped")
+    monkeypatch.setattr(registry, "PACKAGED", copy)
+    (copy / "lifetimes.npz").unlink()
+    with (copy / "bandwidth.npz").open("r+b") as file:
+        file.seek(1000)
+        file.write(bytes(16))
+    engine, _, warnings = await opened(tmp_path)
+    assert [(await one.view())["state"] for one in engine.models] == ["missing"] * 2
+    assert len(warnings) == 2
+    assert await engine.lifetimes(pets) is None
+
+
+async def test_what_fails_its_test_prediction_is_not_promoted(tmp_path):
+    served = await promoted_twice(tmp_path)
+    for weights in (b"text", pack(Curves(CURVES.arrays()["hazards"] * numpy.nan))):
+        with pytest.raises(ModelRefusedError, match="does not predict"):
+            await served.promote(await served.add(weights, {}))
+    assert served.version == "2"
+
+
+async def test_old_versions_go_unless_they_were_promoted(tmp_path, monkeypatch):
+    monkeypatch.setattr(registry, "KEPT", 2)
+    served = await promoted_twice(tmp_path)
+    for _ in range(4):
+        await served.add(b"", {})
+    assert registry.Registry(tmp_path, "lifetimes").versions() == ["shipped", "1", "2", "5", "6"]
+
+
+async def test_a_directory_that_cannot_be_written_is_named(tmp_path):
+    (tmp_path / "lifetimes").touch()
+    _, served, _ = await opened(tmp_path)
+    with pytest.raises(ModelUnavailableError, match=str(tmp_path)):
+        await served.promote("shipped")
+
+
+async def test_curves_that_the_own_machines_belie_give_way_to_trained_ones(tmp_path):
+    async def own():
+        return [(0, 30 * 86400, True)] * 60
+
+    engine, served, _ = await opened(tmp_path)
+    assert await engine.lifetimes(own) is None
+    assert (await served.view())["state"] == "drifted"
+    assert (await engine.train("lifetimes", 0, None, own, float))["better"]
+    await served.promote(None)
+    assert await engine.lifetimes(own) is not None
+
+
+class Pba:
+    model, loss, count = None, 1.0, 1000
+
+    async def wanted(self):
+        """At once."""
+
+    async def use(self, model):
+        self.model = model
+
+    def quality(self):
+        self.count += 1
+        return {"count": self.count, "model_loss": self.loss, "simple_loss": 1.0, "coverage": 0.8}
+
+
+async def test_a_bandwidth_model_that_drifts_is_set_aside_for_a_while(
+    tmp_path, nursery, autojump_clock
+):
+    pba = Pba()
+    engine, _, _ = await opened(tmp_path, pba)
+    await engine.model("bandwidth").load()
+    nursery.start_soon(engine.run)
+    for pba.loss, seconds, used in (
+        (1.0, 2 * LOOK, True),
+        (2.0, 2 * LOOK, False),
+        (1.0, AGAIN + 2 * LOOK, True),
+    ):
+        await trio.sleep(seconds)
+        assert (pba.model is not None) == used == IN_USE.values["bandwidth",]
+        assert GAUGES["loss"].values["bandwidth",] == pba.loss
+
+
+def test_machines_are_a_series_by_name_and_time():
+    made = (("job-1", 0), ("Job-2", 10), ("web", 20), ("job-3", 1000))
+    found = classified(Life(name, 1, 0, at) for name, at in made)
+    assert [kind for kind, _ in found.values()] == [0, 1, 0, 0]
