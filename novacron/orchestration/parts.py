@@ -111,6 +111,7 @@ class Parts:
             self.power,
             self.tasks,
             self.building,
+            self.admission,
             peers,
             node_name,
         )
