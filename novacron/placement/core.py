@@ -28,8 +28,6 @@ ORDER = "order"
 """What decided where all terms are equal."""
 ONLY = "room"
 """What decided where no other host will do."""
-LIFETIME = "lifetime"
-"""The learned term."""
 GROUPS = 5
 """Of hosts that are about as full: the first one that has room is taken from the fullest. That needs fewer hosts
 than either first-fit or best-fit alone; see ``python -m bench place``."""
@@ -72,12 +70,8 @@ class Decision(Record):
         if len(self.candidates) < 2:
             return ONLY
         best, second = self.candidates[:2]
-        differing = [name for name, cost in best.costs.items() if cost != second.costs[name]]
-        match differing:
-            case [first, then, *_] if first == LIFETIME and best.costs[then] < second.costs[then]:
-                # A prediction is named only where it changed the outcome.
-                return then
-        return next(iter(differing), ORDER)
+        better = (name for name, cost in best.costs.items() if cost < second.costs[name])
+        return next(better, ORDER)
 
 
 class Fleet:
@@ -110,8 +104,6 @@ class Fleet:
             CPUS: self._column(host.used_cpus for host in self.hosts),
             MEMORY: self._column(host.used_memory for host in self.hosts),
         }
-        self._asked: tuple[Need, Column] | None = None
-        """The last :meth:`_shares`, which two terms want."""
         self._fit: dict[Demands, Column] = {}
         self._at: dict[str, set[int]] = defaultdict(set)
         """Name of a machine to the hosts that have one of that name."""
@@ -131,14 +123,25 @@ class Fleet:
         left = self._fitting(need)
         if not len(left) or not left[left.argmax()]:
             return None
-        for term in self._terms.values():
+        if self._foresees(need):
+            # Fullness takes half of the time, and changes nothing if the best host is not too full.
+            terms = (term for term in self._terms.values() if term is not Fleet.fullness)
+            best = self._best(need, left, terms)
+            if all(
+                (self.used[name][best] + need.amounts[name]) * part[best]
+                <= self.full * STEPS + ROUNDING
+                for name, part in self._part.items()
+            ):
+                return best
+        return self._best(need, left, self._terms.values())
+
+    def _best(self, need: Need, left: Column, terms: Iterable[Term]) -> int:
+        for term in terms:
             costs = term(self, need)
             if costs is not None:
                 # Where the first one costs nothing no other can be better.
                 least = costs[left.argmax()] and costs[left].min()
                 left = left & (costs == least)
-                if numpy.count_nonzero(left) == 1:
-                    break
         return int(left.argmax())
 
     def decide(self, need: Need) -> Decision:
@@ -215,20 +218,13 @@ class Fleet:
                     found[index] += EXCHANGE_BITS / min(host.link_bps, there.link_bps)
         return found
 
-    def lifetime(self, need: Need) -> Column | None:
-        """The chance in per cent that the machine alone will keep a host in use; 100 where that is too full."""
-        if self.outlook is None or need.life is None:
-            return None
-        costs = self.outlook.costs(*need.life)
-        numpy.putmask(costs, self._shares(need) > self.full * STEPS + ROUNDING, 100)
-        return costs
-
     def fullness(self, need: Need) -> Column:
         """The fuller the better as long as a host is not too full, in :data:`GROUPS`; then the less the
-        better, in :data:`STEPS`."""
-        share = self._shares(need) - (self.full * STEPS + ROUNDING)
+        better, in :data:`STEPS`. Where :meth:`lifetime` counts, it takes the place of the groups."""
+        share = self._shares(need)
         # In place: a column more for each step would take half of the time of a decision.
-        room = share * (-GROUPS / STEPS)
+        share -= self.full * STEPS + ROUNDING
+        room = numpy.zeros_like(share) if self._foresees(need) else share * (-GROUPS / STEPS)
         numpy.floor(room, out=room)
         numpy.ceil(share, out=share)
         share *= GROUPS + 1
@@ -236,11 +232,16 @@ class Fleet:
 
     def _shares(self, need: Need) -> Column:
         """How full each host would be with the machine, in steps."""
-        if self._asked is None or self._asked[0] is not need:
-            share = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
-            memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
-            self._asked = need, numpy.maximum(share, memory, out=share)
-        return self._asked[1]
+        share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
+        memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
+        return numpy.maximum(share, memory, out=share)
+
+    def lifetime(self, need: Need) -> Column | None:
+        """How likely the machine alone will keep a host in use, see :meth:`Outlook.costs`."""
+        return self.outlook.costs(*need.life) if self.outlook and need.life else None
+
+    def _foresees(self, need: Need) -> bool:
+        return self.outlook is not None and need.life is not None
 
     def fetching(self, need: Need) -> Column | None:
         """Bytes of images and disks that a host would have to fetch first."""
@@ -272,7 +273,7 @@ class Fleet:
         """The machine is on that host from now on."""
         self._count(need, index, 1)
         self._settle(need.name, need.away, index)
-        if self.outlook is not None and need.life is not None:
+        if self.outlook and need.life:
             self.outlook.put(*need.life, index)
 
     def take(self, need: Need, index: int) -> None:
@@ -283,7 +284,6 @@ class Fleet:
             self._shy[name].discard((index, need.name))
 
     def _count(self, need: Need, index: int, sign: int) -> None:
-        self._asked = None
         for name, amount in need.amounts.items():
             if name in self.free:
                 self.free[name][index] -= sign * amount
@@ -298,7 +298,7 @@ class Fleet:
 
 TERMS: dict[str, Term] = {
     "distance": Fleet.distance,
-    LIFETIME: Fleet.lifetime,
     "fullness": Fleet.fullness,
+    "lifetime": Fleet.lifetime,
     "fetching": Fleet.fetching,
 }

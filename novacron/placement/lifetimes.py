@@ -120,10 +120,13 @@ def _located(seconds: Array) -> tuple[Array, Array]:
     return interval, (seconds - AGES[interval]) / WIDTHS[interval]
 
 
-AHEAD = 900.0 * 2.0 ** numpy.arange(8)
-"""Seconds from now at which a host may be empty: a quarter of an hour to 32 hours."""
-WEIGHTS = 100 * AHEAD**2 / (AHEAD**2).sum()
-"""In per cent. Late ones count most: a host that is empty soon is filled again anyway."""
+AHEAD = numpy.array([0.0, *(900.0 * 2**power for power in range(8))])
+"""Seconds from now at which a host may be empty: now, and a quarter of an hour to 32 hours."""
+STEPS = 300
+"""Of a chance. Hosts within one step are filled in their order, which keeps the last ones empty."""
+WEIGHTS = STEPS * AHEAD**2 / (AHEAD**2).sum() + (AHEAD == 0)
+"""Late moments count most: a host that is empty soon is filled again anyway. One that is empty now
+costs a step more than any other."""
 
 
 class Outlook:
@@ -143,7 +146,7 @@ class Outlook:
             numpy.multiply.at(row, places, 1 - living)
 
     def costs(self, kind: int, age: float) -> Array:
-        """For each host, the chance in whole per cent that this machine alone will keep it in use."""
+        """For each host, the chance in :data:`STEPS` that this machine alone will keep it in use."""
         found: Array = numpy.floor(numpy.dot(self._living(kind, age) * WEIGHTS, self._empty))
         return found
 

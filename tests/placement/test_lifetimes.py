@@ -34,7 +34,7 @@ def test_any_size_and_any_clock_has_a_curve():
 @pytest.mark.parametrize(
     ("full", "used", "host", "by"),
     [
-        (1.0, (10, 60), 1, "fullness"),
+        (1.0, (10, 60), 1, "lifetime"),
         (0.5, (10, 60), 0, "fullness"),
         (1.0, (60, 10), 1, "lifetime"),
     ],
@@ -51,4 +51,4 @@ def test_a_machine_joins_an_old_one_unless_that_host_is_too_full(full, used, hos
 def test_a_machine_that_was_put_counts_for_the_next():
     outlook = Outlook(MIXED, 2, *numpy.zeros((3, 0), int))
     outlook.put(0, HOUR, 1)
-    assert list(outlook.costs(0, HOUR)) == [99, 0]
+    assert list(outlook.costs(0, HOUR)) == [300, 0]

@@ -111,7 +111,7 @@ def reason(placement: Mapping[str, Any]) -> str:
     shares = f"{best['share']:.0%} full with it, {other} {second['share']:.0%}"
     return {
         "distance": f"it is closer to the machines it works with than {other}",
-        "lifetime": f"its machines are expected to stay longer than those of {other}",
+        "lifetime": f"it is expected to stay in use longer than {other} anyway",
         "fullness": f"nodes are filled one after the other as far as they may be ({shares})",
         "fetching": f"{other} would have to fetch more",
     }.get(placement["decided_by"], f"{other} is as good, and comes later by name")

@@ -16,7 +16,7 @@ class PlaceCandidate(Answer):
         description="How much of its processors or memory would be used, whichever is more."
     )
     costs: dict[str, float] = Field(
-        description="What it was judged by, the most important first; less is better. distance: seconds to the machines it works with. lifetime: per cent that this machine alone will keep the node in use. fullness: steps. fetching: bytes of images and disks."
+        description="What it was judged by, the most important first; less is better. distance: seconds to the machines it works with. fullness: steps. lifetime: chance, of 300, that this machine alone will keep the node in use. fetching: bytes of images and disks."
     )
 
 
