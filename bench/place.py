@@ -50,6 +50,7 @@ class Placer(Protocol):
 
     def age(self, now: float) -> None:
         """Time has passed."""
+        return
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
