@@ -653,6 +653,10 @@ orchestration:
   # 0 spreads them evenly.
   # Accepts a number, at least 0 and at most 1.
   fill_to: 1.0
+  # Whether a machine goes where others are expected to stay as long as it, so that hosts become
+  # empty.
+  # Accepts true or false.
+  by_lifetimes: true
   # Seconds that this host must have been fuller than fill_to, with room elsewhere, until a
   # machine leaves it by itself: the one whose move gains most. 0: none does.
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 86400.

@@ -75,7 +75,13 @@ def register(subparsers: Subparsers) -> None:
         [("novacron ml rollback bandwidth", "as before")],
     )
     for parser in (showing, training, promoting, back):
-        parser.add_argument("model", metavar="MODEL", help="bandwidth or lifetimes")
+        parser.add_argument(
+            "model",
+            type=str.lower,
+            choices=("bandwidth", "lifetimes"),
+            metavar="MODEL",
+            help="bandwidth or lifetimes",
+        )
     for parser, default in ((showing, "the one in use"), (promoting, "the newest")):
         parser.add_argument(
             "which", nargs="?", metavar="VERSION", help=f"a number, or shipped (default: {default})"

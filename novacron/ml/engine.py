@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.ml.errors import ModelNotFoundError, ModelRefusedError
+from novacron.ml.errors import ModelRefusedError
 from novacron.ml.registry import Registry
 from novacron.ml.serving import Quality, Served
 from novacron.ml.training import FEWEST_LIVES, run_training
@@ -45,11 +45,7 @@ class Engine:
             await served.open()
 
     def model(self, name: str) -> Served:
-        """Raises ModelNotFoundError."""
-        for served in self.models:
-            if served.name == name.lower():
-                return served
-        raise ModelNotFoundError(f"there is no model {name}", remedy="name bandwidth or lifetimes")
+        return {served.name: served for served in self.models}[name]
 
     def troubles(self) -> str:
         return "; ".join(served.trouble for served in self.models if served.trouble)

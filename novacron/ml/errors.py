@@ -12,7 +12,7 @@ class ModelError(NovaCronError):
 
 
 class ModelNotFoundError(ModelError, NotFoundError):
-    """There is no such model or version."""
+    """There is no such version."""
 
     code = "ml.not_found"
 

@@ -115,6 +115,7 @@ class LearningStandIn:
         engine = Engine(Path("/nonexistent"), print, None)
         for served in engine.models:
             served.promote = served.rollback = AsyncMock()
+            served.view = AsyncMock(return_value=await served.view())
         return engine
 
     async def train(self, arguments: Any, caller: str) -> Any:

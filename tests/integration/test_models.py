@@ -13,7 +13,7 @@ def test_a_model_is_trained_promoted_damaged_and_rolled_back(stopped: Pair, tmp_
     node.start()
     assert node.run("ml").count("active") == 2
     assert "CC BY 4.0" in node.run("ml", "show", "Lifetimes")
-    assert "bandwidth or lifetimes" in node.run("ml", "train", "weather", fails=1)
+    assert "has no version 7" in node.run("ml", "promote", "lifetimes", "7", fails=1)
     assert "and there are 0" in node.run("ml", "train", "bandwidth", fails=1)
 
     chance, trace = random.Random(1), tmp_path / "link.txt"

@@ -220,7 +220,7 @@ class JoinRequest(Request):
 class OfModel(Request):
     """One model."""
 
-    model: str = Field(max_length=64, description="bandwidth or lifetimes.")
+    model: str = Field(pattern="^(bandwidth|lifetimes)$", description="Its name.")
 
 
 class OfModelVersion(OfModel):
