@@ -54,6 +54,7 @@ COMMANDS = {
     "image": "image",
     "task": "task",
     "pool": "pool",
+    "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
     "ml": "ml",
@@ -69,6 +70,7 @@ DEFAULT_ACTIONS = {
     "task": "list",
     "pool": "list",
     "ml": "list",
+    "replica": "list",
     "node": "capacity",
     "cluster": "status",
 }

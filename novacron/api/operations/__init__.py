@@ -13,6 +13,7 @@ from novacron.api.operations.models import Models
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation
 from novacron.api.operations.placement import Placement
+from novacron.api.operations.replicas import Replicas
 from novacron.api.operations.shared_state import SharedState
 from novacron.api.operations.status import Status
 from novacron.api.operations.tasks import Tasks
@@ -33,6 +34,7 @@ _GROUPS = (
     Trust,
     Vms,
     Images,
+    Replicas,
     Tasks,
     Node,
     Cluster,
