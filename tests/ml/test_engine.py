@@ -7,6 +7,9 @@ import numpy
 import pytest
 import trio
 
+from novacron.config.schema import DwcpSettings
+from novacron.data_directory import DataDirectory
+from novacron.dwcp.pba.service import Pba
 from novacron.ml import registry
 from novacron.ml.engine import AGAIN, LOOK, Engine
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
@@ -110,7 +113,22 @@ async def test_curves_that_the_own_machines_belie_give_way_to_trained_ones(tmp_p
     assert await engine.lifetimes(own) is not None
 
 
-class Pba:
+async def test_a_link_under_load_gets_the_model_and_its_loss_is_seen(
+    tmp_path, nursery, monkeypatch
+):
+    monkeypatch.setattr("novacron.ml.engine.LOOK", 0.01)
+    pba = Pba(DataDirectory(tmp_path), DwcpSettings, tuple, tuple)
+    engine, _, _ = await opened(tmp_path, pba)
+    served, chance = engine.model("bandwidth"), numpy.random.default_rng(1)
+    nursery.start_soon(engine.run)
+    assert served.model is None
+    with trio.fail_after(60):
+        while None in served.quality:
+            await pba._outlook.observe({"peer": chance.uniform(1e6, 2e6)})
+    assert served.quality.samples
+
+
+class PbaStandIn:
     model, loss, count = None, 1.0, 1000
 
     async def wanted(self):
@@ -127,7 +145,7 @@ class Pba:
 async def test_a_bandwidth_model_that_drifts_is_set_aside_for_a_while(
     tmp_path, nursery, autojump_clock
 ):
-    pba = Pba()
+    pba = PbaStandIn()
     engine, _, _ = await opened(tmp_path, pba)
     await engine.model("bandwidth").load()
     nursery.start_soon(engine.run)
