@@ -57,6 +57,7 @@ COMMANDS = {
     "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
+    "ml": "ml",
     "help": "help",
     "completion": "completion",
 }
@@ -68,6 +69,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "ml": "list",
     "replica": "list",
     "node": "capacity",
     "cluster": "status",
