@@ -35,6 +35,7 @@ COMMANDS = {
     "send": "sending",
     "receive": "sending",
     "transfers": "transfers",
+    "links": "links",
     "dwcp": "dwcp",
     "hde": "hde",
     "mode": "mode",
@@ -56,6 +57,7 @@ COMMANDS = {
     "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
+    "ml": "ml",
     "help": "help",
     "completion": "completion",
 }
@@ -67,6 +69,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "ml": "list",
     "replica": "list",
     "node": "capacity",
     "cluster": "status",

@@ -39,7 +39,7 @@ _NAMED = {
     "novacron task TASK": ("tasks", "id"),
     "novacron send NODE:PATH": _NODES,
     "novacron receive NODE:PATH": _NODES,
-    **{f"novacron {group} NODE": _NODES for group in ("node", "vm", "image", "pool", "task")},
+    **{f"novacron {group} NODE": _NODES for group in ("node", "vm", "image", "pool", "task", "ml")},
 }
 """Command and what its argument is called, to where the node tells its values: path and member."""
 

@@ -15,6 +15,7 @@ import numpy
 from numpy.typing import NDArray
 
 from novacron.placement.hosts import CPUS, MEMORY, Demands, Host, Need
+from novacron.placement.lifetimes import Outlook
 from novacron.placement.rules import lacking, unfit
 from novacron.record import Record
 
@@ -87,6 +88,8 @@ class Fleet:
     ) -> None:
         self.hosts = list(hosts)
         self.full = full
+        self.outlook: Outlook | None = None
+        """Follows :meth:`put`. Whoever lets time pass or machines leave sets a new one."""
         self._terms = TERMS if terms is None else terms
         names = {name for host in self.hosts for name in host.free}
         self.free = {
@@ -120,7 +123,20 @@ class Fleet:
         left = self._fitting(need)
         if not len(left) or not left[left.argmax()]:
             return None
-        for term in self._terms.values():
+        if self._foresees(need):
+            # Fullness takes half of the time, and changes nothing if the best host is not too full.
+            terms = (term for term in self._terms.values() if term is not Fleet.fullness)
+            best = self._best(need, left, terms)
+            if all(
+                (self.used[name][best] + need.amounts[name]) * part[best]
+                <= self.full * STEPS + ROUNDING
+                for name, part in self._part.items()
+            ):
+                return best
+        return self._best(need, left, self._terms.values())
+
+    def _best(self, need: Need, left: Column, terms: Iterable[Term]) -> int:
+        for term in terms:
             costs = term(self, need)
             if costs is not None:
                 # Where the first one costs nothing no other can be better.
@@ -204,11 +220,11 @@ class Fleet:
 
     def fullness(self, need: Need) -> Column:
         """The fuller the better as long as a host is not too full, in :data:`GROUPS`; then the less the
-        better, in :data:`STEPS`."""
+        better, in :data:`STEPS`. Where :meth:`lifetime` counts, it takes the place of the groups."""
         share = self._shares(need)
         # In place: a column more for each step would take half of the time of a decision.
         share -= self.full * STEPS + ROUNDING
-        room = share * (-GROUPS / STEPS)
+        room = numpy.zeros_like(share) if self._foresees(need) else share * (-GROUPS / STEPS)
         numpy.floor(room, out=room)
         numpy.ceil(share, out=share)
         share *= GROUPS + 1
@@ -219,6 +235,13 @@ class Fleet:
         share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
         memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
         return numpy.maximum(share, memory, out=share)
+
+    def lifetime(self, need: Need) -> Column | None:
+        """How likely the machine alone will keep a host in use, see :meth:`Outlook.costs`."""
+        return self.outlook.costs(*need.life) if self.outlook and need.life else None
+
+    def _foresees(self, need: Need) -> bool:
+        return self.outlook is not None and need.life is not None
 
     def fetching(self, need: Need) -> Column | None:
         """Bytes of images and disks that a host would have to fetch first."""
@@ -250,6 +273,8 @@ class Fleet:
         """The machine is on that host from now on."""
         self._count(need, index, 1)
         self._settle(need.name, need.away, index)
+        if self.outlook and need.life:
+            self.outlook.put(*need.life, index)
 
     def take(self, need: Need, index: int) -> None:
         """The machine has left that host."""
@@ -274,5 +299,6 @@ class Fleet:
 TERMS: dict[str, Term] = {
     "distance": Fleet.distance,
     "fullness": Fleet.fullness,
+    "lifetime": Fleet.lifetime,
     "fetching": Fleet.fetching,
 }

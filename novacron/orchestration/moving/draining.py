@@ -13,6 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.moving.peers import Node, Peers
+from novacron.orchestration.moving.ways import Timetable, far_nodes
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.placing.judging import fleet as fleet_of
 from novacron.orchestration.placing.judging import host_of_neighbour, need_of
@@ -38,6 +39,7 @@ class Drains:
     ) -> None:
         self._own = own
         self._inventory = parts.inventory
+        self._learning = parts.learning
         self._power = parts.power
         self._admission = parts.admission
         self._leaving = parts.leaving
@@ -106,10 +108,12 @@ class Drains:
     async def plan(self, wanted: DrainNode) -> JsonObject:
         """Where each machine would go, without moving any."""
         moves = []
+        times = Timetable(self._peers, self._leaving)
         others = await self._others(wanted.to)
         for machine in self._machines(for_shutdown=wanted.for_shutdown):
             node, why = await self._place(machine, others)
             moves.append({"vm": machine.name, "node": node.name if node else None, "why": why})
+            moves[-1] |= await times.of(machine.id, node)
         return {"moves": moves}
 
     # --- Leaving -----------------------------------------------------------------------------------
@@ -172,6 +176,8 @@ class Drains:
         none does."""
         own = await self._own.status()
         need = need_of(machine, own, runs=machine.id in self._power.guests)
+        if machine.id in self._power.guests:
+            need = need._replace(life=self._learning.life(machine))
         decision = fleet.decide(need)
         beside = ""
         if not decision.candidates:
@@ -179,7 +185,9 @@ class Drains:
             decision = fleet.decide(need._replace(apart=False))
             beside = "beside a machine that it is to be apart from: no other node will do"
         refusals = []
-        for candidate in decision.candidates:
+        ids = [one.host.id for one in decision.candidates]
+        far = await far_nodes(self._peers, ids, machine.memory_bytes)
+        for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
             host = candidate.host
             try:
                 await self._leaving.plan(MigrateVm(vm=machine.id, to=host.id))
@@ -195,12 +203,15 @@ class Drains:
     async def _others(self, to: str | None) -> Fleet:
         """The hosts that machines may go to."""
         only = await self._peers.find(to) if to else None
+        neighbours = await self._neighbours.look()
         hosts = [
             host_of_neighbour(one, takes_calls=False)
-            for one in await self._neighbours.look()
+            for one in neighbours
             if only is None or one.node.id == only.id
         ]
-        return await fleet_of(hosts, self._fill_to)
+        fleet = await fleet_of(hosts, self._fill_to)
+        await self._learning.foresee(fleet, {one.node.id: one.machines for one in neighbours})
+        return fleet
 
     async def _tell_room(self, node: str, body: JsonObject) -> JsonObject:
         view = self._admission.view(self._power.running())
