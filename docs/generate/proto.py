@@ -53,6 +53,7 @@ SCALARS = {
 }
 STRUCT, VALUE = "google.protobuf.Struct", "google.protobuf.Value"
 DATA = {"type": "bytes", "description": "Up to 1 MiB."}
+END = {"type": "boolean", "description": "Set it in the last message: the file is whole."}
 CHUNK = {
     "description": "A part of a stream.",
     "properties": {
@@ -69,7 +70,7 @@ ABOUT = {
     "VmExport": "A machine as an archive, to keep or to import elsewhere.",
 }
 """Where what the handler says of itself is not true of the method."""
-OPENING = " The first message has the parameters; of the others only `data` counts."
+OPENING = " The first message has the parameters, the others `data`."
 
 Schema = dict[str, Any]
 
@@ -189,6 +190,8 @@ def _rpc(method: Method, messages: Messages) -> list[str]:
     if method.takes_stream:
         request["properties"]["data"] = DATA
         about += OPENING
+    if method.kind == "upload":
+        request["properties"]["end"] = END
     messages.add(f"{method.name}Request", request, asked=True)
     answer, schema = "Chunk", CHUNK
     if isinstance(row, Operation) or row.uploads:

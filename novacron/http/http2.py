@@ -56,6 +56,7 @@ class _Stream:
         self.whole = False
         self.answered = False
         self.gone = False
+        self.asked_for_head = False
         self.wanted = trio.CancelScope()
         """Cancelled when the client leaves; the application enters it around what may end then."""
         self.arrived = trio.lowlevel.ParkingLot()
@@ -93,7 +94,8 @@ class _Stream:
         elif message["type"] == "http.response.trailers":
             self.send_headers(message["headers"], True)
         else:
-            await self._send_data(message.get("body", b""))
+            if not self.asked_for_head:
+                await self._send_data(message.get("body", b""))
             if not (message.get("more_body") or self._has_trailers or self.gone):
                 self._h2.end_stream(self.number)
                 self.answered = True
@@ -299,6 +301,7 @@ class Http2Connection:
 
     def _scope_of(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> Scope:
         named = dict(headers)
+        stream.asked_for_head = named[b":method"] == b"HEAD"
         path, _, query = named.get(b":path", b"").partition(b"?")
         given = [pair for pair in headers if not pair[0].startswith(b":")]
         return {

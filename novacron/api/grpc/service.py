@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from novacron.api.errors import RouteNotFoundError
+from novacron.api.errors import RouteNotFoundError, StreamInvalidError
 from novacron.api.grpc.exchange import Code, Exchange
 from novacron.api.grpc.messages import POOL
 from novacron.api.grpc.methods import SERVICE, Method, methods
@@ -153,14 +153,14 @@ class _Rpc:
                 await trio.lowlevel.checkpoint()
             return
         row = self._method.row
-        data = self._fields.pop("data", b"")
+        first = {name: self._fields.pop(name, None) for name in ("data", "end")}
         request = read_fields(row.request_record(), self._fields)
         if isinstance(row, Operation):
             await self._watch(row, request, state)
             return
-        patience = self._gate.request_timeout if row.uploads else math.inf
+        patience = self._gate.request_timeout if row.uploads else None
         work = await self._gate.streams.placed(row, state["caller"], request, self._node)
-        await work(_Chunks(self._exchange, data, state["deadline"], patience))
+        await work(_Chunks(self._exchange, first, state["deadline"], patience))
 
     async def _watch(self, operation: Operation, request: Any, state: dict[str, Any]) -> None:
         """Answer at once, and again whenever there is news. Nothing is queued: a slow client is
@@ -187,15 +187,15 @@ class _Chunks:
     """The messages of a call, with the face of a WebSocket.
 
     Args:
-      first: The data of the message that opened it.
-      patience: Seconds for each further one to arrive.
+      first: The message that opened it.
+      patience: Of an upload: seconds for each further one to arrive.
     """
 
     def __init__(
-        self, exchange: Exchange, first: bytes, deadline: trio.CancelScope, patience: float
+        self, exchange: Exchange, first: dict[str, Any], deadline: trio.CancelScope, patience: float | None
     ) -> None:
         self._exchange = exchange
-        self._first = first
+        self._message = first
         self._deadline = deadline
         self._patience = patience
         self._ended = False
@@ -207,15 +207,23 @@ class _Chunks:
     async def receive(self) -> bytes | str | None:
         if self._ended:
             await trio.sleep_forever()  # The client still listens, until it cancels.
-        data, self._first = self._first, b""
-        self._deadline.deadline = trio.current_time() + self._patience
-        while not data and not self._ended:
+        while not (data := self._message.pop("data", None)):
+            if self._message.get("end"):
+                self._ended = True
+                return END
+            self._deadline.deadline = trio.current_time() + (self._patience or math.inf)
             await trio.lowlevel.checkpoint()
-            fields = await self._exchange.receive(MOST)
-            self._ended = fields is None
-            data = fields.get("data", b"") if fields else b""
-        self._deadline.deadline = math.inf
-        return data or END
+            message = await self._exchange.receive(MOST)
+            self._deadline.deadline = math.inf
+            if message is None and self._patience:
+                # No sign that a file is whole: Node.js also ends its side when it cancels.
+                raise StreamInvalidError(
+                    "the upload is not whole",
+                    why="it was closed before the end",
+                    remedy="send it again, with `end` set in its last message",
+                )
+            self._message = {"end": True} if message is None else message
+        return bytes(data)
 
     async def send(self, data: bytes) -> None:
         await self._exchange.send({"data": data})

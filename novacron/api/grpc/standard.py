@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -87,6 +88,8 @@ def _looked_up(request: dict[str, Any]) -> dict[str, Any]:
         name = POOL.FindMessageTypeByName(message).full_name
         return {"all_extension_numbers_response": {"base_type_name": name}}
     if symbol := request.get("file_containing_symbol"):
+        with suppress(KeyError):
+            symbol = POOL.FindMethodByName(symbol).containing_service.full_name
         file = FILES[POOL.FindFileContainingSymbol(symbol).name]
     else:
         file = FILES[request["file_by_filename"]]

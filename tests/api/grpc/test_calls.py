@@ -56,8 +56,10 @@ def assert_same(message: Any, plain: Any) -> None:
     elif isinstance(plain, list):
         for one, other in zip(message, plain, strict=True):
             assert_same(one, other)
+    elif isinstance(plain, float):
+        assert isinstance(message, float), plain
     else:
-        assert isinstance(message, float) if isinstance(plain, float) else message == plain
+        assert message == plain
 
 
 async def test_operations_answer_what_they_do_by_rest(node: Any) -> None:
@@ -66,7 +68,8 @@ async def test_operations_answer_what_they_do_by_rest(node: Any) -> None:
         headers = client.options["metadata"]
         async with httpx.AsyncClient(base_url=base_url(node), headers=headers, timeout=60) as rest:
             for row in OPERATIONS:
-                if not (row.orchestrated or row.method == "GET") or "audit" in row.path:
+                repeatable = row.name != "task.cancel" and row.path != "/audit"
+                if not (repeatable and (row.orchestrated or row.method == "GET")):
                     continue
                 named = {name: NAMES.get(name, "abcd") for name in row.in_path}
                 body = BODIES.get(row.name)
@@ -177,8 +180,10 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         *chunks, last = await waited(list, await client.call("VmExport", vm="web"))
         assert hashlib.sha256(b"".join(one.data for one in chunks)).hexdigest() == last.sha256
         client.options["metadata"].append(("novacron-node", "b"))
-        await client.call("ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3])
+        await client.call("ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}])
         assert pair.there.told[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
+        broken = client.call("ImageUpload", [{"name": "b", "data": b"half"}])
+        assert "`end`" in (await failure(broken))[1]
     assert pair.here.told == []
 
 

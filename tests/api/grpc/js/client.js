@@ -31,7 +31,7 @@ async function main() {
   const started = await outcome((done) => {
     const upload = node.imageUpload(metadata, done);
     upload.write({ name: "disk" });
-    upload.end({ data: Buffer.alloc(2 ** 20) });
+    upload.end({ data: Buffer.alloc(2 ** 20), end: true });
   });
   heard.task = started.task.id;
 
