@@ -34,7 +34,11 @@ async def _rest(stream: trio.SocketStream, answer: dict[str, Any]) -> None:
             http.receive_data(await stream.receive_some())
         elif isinstance(event, h11.EndOfMessage):
             body = json.dumps(answer["content"], separators=(",", ":")).encode()
-            parts = (h11.Response(status_code=200, headers=headers), h11.Data(body), h11.EndOfMessage())
+            parts = (
+                h11.Response(status_code=200, headers=headers),
+                h11.Data(body),
+                h11.EndOfMessage(),
+            )
             await stream.send_all(b"".join(http.send(part) or b"" for part in parts))
             http.start_next_cycle()
 

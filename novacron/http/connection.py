@@ -10,9 +10,10 @@ from __future__ import annotations
 import json
 import logging
 import time
+from functools import lru_cache
+from http import HTTPStatus
 from importlib import import_module
 from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET, TCP_KEEPIDLE, TCP_KEEPINTVL
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
@@ -96,7 +97,11 @@ class Connection:
             if self._tls and not await self._shake_hands(state):
                 return
             while request := await self._next_request():
-                if request.method == b"PRI" and request.http_version == b"2.0" and self._shared.limits.max_streams:
+                if (
+                    request.method == b"PRI"
+                    and request.http_version == b"2.0"
+                    and self._shared.limits.max_streams
+                ):
                     await self._speak_http2({**ends, "state": state})
                     return
                 if not await self._answer(request, {**ends, "state": dict(state)}):
@@ -322,7 +327,12 @@ class Connection:
 
 
 def _date() -> bytes:
-    now = time.gmtime()
+    return _date_of(int(time.time()))
+
+
+@lru_cache(maxsize=1)
+def _date_of(second: int) -> bytes:
+    now = time.gmtime(second)
     return (
         f"{_DAYS[now.tm_wday]}, {now.tm_mday:02} {_MONTHS[now.tm_mon - 1]} {now.tm_year} "
         f"{now.tm_hour:02}:{now.tm_min:02}:{now.tm_sec:02} GMT"

@@ -43,6 +43,10 @@ IDLE = 300.0
 """Seconds that a connection which has had a request is kept without one."""
 PARTING = 1.0
 """Seconds for a client to take the last frames and close."""
+# The application's headers are in lower case and its own words; checking them costs each answer.
+_CONFIGURATION = H2Configuration(
+    client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
+)
 
 
 class _Stream:
@@ -148,7 +152,7 @@ class Http2Connection:
         self._stream = stream
         self._scope = scope
         self.limits = shared.limits
-        self.h2 = H2Connection(H2Configuration(client_side=False, validate_outbound_headers=False))
+        self.h2 = H2Connection(_CONFIGURATION)
         self.room = trio.lowlevel.ParkingLot()
         """Those who wait for a window, or for the socket."""
         self._streams: dict[int, _Stream] = {}
@@ -273,7 +277,8 @@ class Http2Connection:
             self._reset(number, ErrorCodes.REFUSED_STREAM)
             return False
         self._last_taken = number
-        self._reading.deadline = math.inf
+        if not self._streams:
+            self._reading.deadline = math.inf
         stream = self._streams[number] = _Stream(self, number)
         nursery.start_soon(self._answer, stream, headers)
         return True

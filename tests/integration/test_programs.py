@@ -11,6 +11,10 @@ from pathlib import Path
 from bench.harness import child_environment
 from bench.node import Boot
 from bench.rest_load import Client, admin_token
+from novacron.api.grpc.messages import POOL, class_of, encode
+from novacron.api.grpc.methods import SERVICE, camel_case
+from tests.api.grpc.test_calls import assert_same
+from tests.api.routes import OPERATIONS
 
 
 def test_the_program_of_the_guide_works_by_rest_grpc_and_websocket(
@@ -34,4 +38,15 @@ def test_the_program_of_the_guide_works_by_rest_grpc_and_websocket(
             assert run("python", "create.py", name).endswith("done\n")
         machines = Client(address, token).call("GET", "/api/v1/vms").document["vms"]
         assert {machine["name"] for machine in machines} == set(names)
+        assert_real_answers_fit_their_messages(Client(address, token))
         node.stop()
+
+
+def assert_real_answers_fit_their_messages(client: Client) -> None:
+    methods = POOL.FindServiceByName(SERVICE).methods_by_name
+    for row in OPERATIONS:
+        if row.method == "GET" and set(row.in_path) <= {"vm"}:
+            said = client.call("GET", "/api/v1" + row.path.format(vm="grpc"))
+            if said.status == 200:
+                kind = methods[camel_case(row.name)].output_type
+                assert_same(class_of(kind).FromString(encode(kind, said.document)), said.document)

@@ -183,12 +183,15 @@ class Exchange:
         if problem.get("key"):
             self._trailers[b"novacron-key"] = _escaped(problem["key"])
 
-    async def finish(self) -> None:
+    async def finish(self, changes: bool) -> None:
         """Send the status. A call that has none was given up by its client."""
         if self.code is None:
             late = trio.current_time() >= self._deadline
             self.code = Code.DEADLINE_EXCEEDED if late else Code.CANCELLED
         _calls.inc(self.code.name)
+        # Only where a log has it: to pack a header that is new each time is a tenth of a read.
+        if self.request_id and (changes or self.code is not Code.OK):
+            self._trailers[b"x-request-id"] = self.request_id.encode()
         trailers = [(b"grpc-status", b"%d" % self.code), *self._trailers.items()]
         if self._begun:
             await self._send({"type": "http.response.trailers", "headers": trailers})
@@ -198,13 +201,11 @@ class Exchange:
 
     def _start(self, more: Headers) -> Message:
         headers = [(b"content-type", b"application/grpc"), *more]
-        if self.request_id:
-            headers.append((b"x-request-id", self.request_id.encode()))
         return {"type": "http.response.start", "status": 200, "headers": headers}
 
 
 def _escaped(text: str) -> bytes:
-    cut = text.encode(errors="replace")[:LONGEST_TEXT].decode(errors="ignore")
+    cut = text.encode(errors="replace")[:LONGEST_TEXT].decode(errors="ignore").strip()
     return quote(cut, safe=_UNESCAPED).encode()
 
 

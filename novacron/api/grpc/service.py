@@ -62,7 +62,7 @@ class Grpc:
             rpc = _Rpc(self._gate, exchange, method, reflects)
             routed = {**scope, "method": "gRPC", "state": {**state, "route": rpc.route}}
             await self._gate(routed, rpc.read, exchange.refuse)
-        await exchange.finish()
+        await exchange.finish(changes=not state["reads"])
 
 
 class _Rpc:
@@ -192,7 +192,11 @@ class _Chunks:
     """
 
     def __init__(
-        self, exchange: Exchange, first: dict[str, Any], deadline: trio.CancelScope, patience: float | None
+        self,
+        exchange: Exchange,
+        first: dict[str, Any],
+        deadline: trio.CancelScope,
+        patience: float | None,
     ) -> None:
         self._exchange = exchange
         self._message = first

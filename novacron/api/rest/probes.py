@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.component import NodeState, NodeView
-from novacron.http.asgi import AsgiApp, Receive, Scope, Send, find_header, respond_json, respond_problem
+from novacron.http.asgi import (
+    AsgiApp,
+    Receive,
+    Scope,
+    Send,
+    find_header,
+    respond_json,
+    respond_problem,
+)
 
 if TYPE_CHECKING:
     from novacron.api.rest.gate import Gate
@@ -36,7 +44,10 @@ class Front:
             return
         if scope["path"] in PROBES:
             await self._probe(scope, send)
-        elif scope.get("http_version") == "2" and find_header(scope["headers"], b"content-type") in GRPC:
+        elif (
+            scope.get("http_version") == "2"
+            and find_header(scope["headers"], b"content-type") in GRPC
+        ):
             await (self._grpc or await self._load_grpc())(scope, receive, send)
         else:
             await self._inner(scope, receive, send)

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from novacron.api.services import Services
 
 PREFIX = "/api/v1"
+_JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
 class Router:
@@ -48,6 +49,9 @@ class Router:
             ),
         )
         check_policy(self.operations)
+        self._by_first_part: dict[str, list[Operation]] = {}
+        for operation in self.operations:
+            self._by_first_part.setdefault(operation.path.split("/")[1], []).append(operation)
 
     def find(self, method: str, path: str) -> tuple[Operation, dict[str, str]]:
         """The operation, and what the path holds.
@@ -57,7 +61,8 @@ class Router:
           RouteNotFoundError: nothing is served there.
         """
         allowed: set[str] = set()
-        for operation in self.operations:
+        first = path.removeprefix(PREFIX + "/").partition("/")[0]
+        for operation in self._by_first_part.get(first, ()):
             found = matched(PREFIX + operation.path, path)
             if found is not None:
                 if operation.method == method:
@@ -106,7 +111,7 @@ class Router:
                 **problem.members,
             )
             return
-        text = json.dumps(content, allow_nan=False, separators=(",", ":"))
+        text = _JSON.encode(content)
         await respond(send, operation.status, text.encode(), b"application/json")
 
     async def perform(

@@ -73,7 +73,9 @@ async def test_operations_answer_what_they_do_by_rest(node: Any) -> None:
                     continue
                 named = {name: NAMES.get(name, "abcd") for name in row.in_path}
                 body = BODIES.get(row.name)
-                said = await rest.request(row.method, "/api/v1" + row.path.format(**named), json=body)
+                said = await rest.request(
+                    row.method, "/api/v1" + row.path.format(**named), json=body
+                )
                 call = client.call(camel_case(row.name), **named, **(body or {}))
                 if said.is_success:
                     assert_same(await call, said.json())
@@ -121,7 +123,10 @@ async def test_the_gate_judges_and_records_calls(node: Any) -> None:
             client.options["compression"] = compression
             assert (await client.call("NodeCordon", reason="x" * 200)).reason == "x" * 200
             status, _, trailers = await failure(client.call("NodeCordon", reason="x" * 100_000))
-            assert (status, trailers["novacron-key"]) == ("RESOURCE_EXHAUSTED", "api.max_request_bytes")
+            assert (status, trailers["novacron-key"]) == (
+                "RESOURCE_EXHAUSTED",
+                "api.max_request_bytes",
+            )
 
 
 async def test_a_token_has_one_allowance_for_rest_and_grpc(node: Any) -> None:
@@ -180,7 +185,9 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         *chunks, last = await waited(list, await client.call("VmExport", vm="web"))
         assert hashlib.sha256(b"".join(one.data for one in chunks)).hexdigest() == last.sha256
         client.options["metadata"].append(("novacron-node", "b"))
-        await client.call("ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}])
+        await client.call(
+            "ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}]
+        )
         assert pair.there.told[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
         broken = client.call("ImageUpload", [{"name": "b", "data": b"half"}])
         assert "`end`" in (await failure(broken))[1]
@@ -257,7 +264,9 @@ async def test_reflection_has_all_that_a_call_needs(node: Any, version: str) -> 
         assert answer.FromString(raw).role == "viewer"
 
 
-async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(node: Any, tmp_path: Path) -> None:
+async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(
+    node: Any, tmp_path: Path
+) -> None:
     project = tmp_path / "js"
     shutil.copytree(Path(__file__).with_name("js"), project)
     install = ["npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"]
