@@ -24,6 +24,7 @@ struct batch {
 /* Bytes a second. */
 struct wire_rates {
     double recent;
+    double peak;
     double most;   /* that it took when it was full; 0: it never was */
     double before; /* what the last, more thorough codec reached, in bytes of this one; or 0 */
 };

@@ -12,6 +12,8 @@
 /* The least speed-up that is worth more bytes. */
 #define GAIN 1.25
 #define DOUBT 1.02
+/* Bytes a second. Below, codecs quicker than the first cost a fifth more bytes and win no time. */
+#define FAST_WIRE 190e6
 /* Sent at once where there is a limit. */
 #define PIECE ((size_t)1 << 16)
 
@@ -31,6 +33,8 @@ int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *look)
     bool full = look->queued >= CODEC_LOOK - 1;
 
     wire->recent = wire->recent > 0 ? (wire->recent + look->rate) / 2 : look->rate;
+    if (look->rate > wire->peak)
+        wire->peak = look->rate;
     if (full) {
         wire->most = wire->most > 0 ? (wire->most + look->rate) / 2 : look->rate;
         wire->before *= DOUBT;
@@ -75,6 +79,8 @@ static void choose_codec(struct outbox *box)
         box->rung++;
     else if (step < 0 && box->rung > 0)
         box->rung--;
+    if (box->rung < FIRST_RUNG && box->wire.most > 0 && box->wire.peak < FAST_WIRE)
+        box->rung = FIRST_RUNG;
     box->hurried = box->rung == 0 && step == 0;
     box->looked = box->sent;
     box->looked_ns = now;

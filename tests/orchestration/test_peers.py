@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from novacron.orchestration.moving.messages import MOST, MessageInvalidError, decode, encode
-from novacron.orchestration.moving.peers import NodePeers, UnknownRequestError
+from novacron.orchestration.moving.peers import NodePeers, UnknownRequestError, short_window
 from novacron.vm.errors import VmConflictError
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import Node
@@ -49,3 +49,7 @@ def test_what_is_no_message_or_would_fill_the_memory_is_refused():
     for bad in (b"", b"x", b"{", encode({"a": "b" * 5000})[:-9], encode("b" * (MOST + 1))):
         with pytest.raises(MessageInvalidError):
             decode(bad)
+
+
+def test_the_window_of_memory_grows_with_the_way():
+    assert [short_window(way) >> 20 for way in (0.0002, 0.005, 0.2, None)] == [4, 12, 32, 32]

@@ -27,7 +27,7 @@ from novacron.orchestration.moving.files import check_files, read_kept, send_ima
 from novacron.orchestration.moving.forecast import Load
 from novacron.orchestration.moving.foresight import foresee, load_of
 from novacron.orchestration.moving.offer import KeptFile, Offer
-from novacron.orchestration.moving.peers import Node, Peers
+from novacron.orchestration.moving.peers import Node, Peers, short_window
 from novacron.orchestration.pace import RoundsPace
 from novacron.orchestration.power import Power
 from novacron.orchestration.requests import MigrateVm
@@ -382,7 +382,8 @@ class Leaving:
         free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
         size = self._inventory.machine(guest.id).memory_bytes
         budget = min(size, int((free or 0) * CACHE_SHARE))
-        stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}")
+        window = short_window(self._peers.sees().get(node.id))
+        stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}", window)
         with self._admission.lending(budget):
             async with (
                 stream,

@@ -197,6 +197,14 @@ class NodePeers:
         return self._dwcp.transfers
 
 
+def short_window(round_trip: float | None) -> int:
+    """A window for a guest's memory. The guest stands still until all that is on its way has arrived, so
+    this is no more than 20 Gbit/s need."""
+    if round_trip is None:
+        return WINDOW
+    return min(WINDOW, max(4, round(round_trip * 2.5e9 / MIB)) * MIB)
+
+
 async def answered(handler: Answer, node: str, body: JsonObject) -> JsonObject:
     """What *handler* says, or why it refuses, for :func:`raised` at the other end."""
     try:
