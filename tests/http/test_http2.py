@@ -62,7 +62,8 @@ class Peer:
 
     async def _take(self, length: int) -> memoryview:
         while len(self._held) < length:
-            assert (more := await self.stream.receive_some()), "closed"
+            more = await self.stream.receive_some()
+            assert more, "closed"
             self._held += more
         taken, self._held = self._held[:length], self._held[length:]
         return memoryview(taken)
