@@ -28,6 +28,8 @@ for _name in list(os.environ):
         "INVOCATION_ID",
     }:
         del os.environ[_name]
+# No test may reach the cluster that the developer has chosen with `novacron context use`.
+os.environ["NOVACRON_CONTEXT"] = "local"
 
 # A shell that starts the tests in the background ignores SIGINT, and so would every process they
 # start, unless it is caught here: then the children begin with the default again.

@@ -11,6 +11,7 @@ import gc
 import os
 import sys
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from novacron import exits
 from novacron.standard_streams import (
@@ -19,6 +20,9 @@ from novacron.standard_streams import (
     open_missing,
     tolerate_lost_errors,
 )
+
+if TYPE_CHECKING:
+    import argparse
 
 COMMANDS = {
     "boot": "boot",
@@ -56,12 +60,16 @@ COMMANDS = {
     "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
+    "events": "events",
+    "context": "context",
+    "support": "support",
     "help": "help",
     "completion": "completion",
 }
 """Command to the module of this package whose ``register(subparsers)`` adds it."""
 
 DEFAULT_ACTIONS = {
+    "context": "list",
     "transfers": "list",
     "vm": "list",
     "image": "list",
@@ -76,7 +84,7 @@ DEFAULT_ACTIONS = {
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
 """What other programs call the actions of virtual machines and images."""
 
-_BEFORE_COMMANDS = ("-c", "--config", "--set", "--data-dir", "--log-")
+_BEFORE_COMMANDS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
 """How the options begin that say which configuration; they may stand before the command as well."""
 
 EXIT_INTERRUPTED = 130
@@ -114,23 +122,22 @@ def main(argv: Sequence[str] | None = None) -> int:
 
         return replace_process([*leading, *arguments[1:]])
 
-    from novacron.cli.parser import add_leading, build_parser
+    from novacron.cli.parser import build_parser
     from novacron.errors import ConfigError, InvalidError, NovaCronError
 
     if arguments[:1] and arguments[0] in DEFAULT_ACTIONS:
         first = arguments[1] if len(arguments) > 1 else "-"
         if first.startswith("-") and first not in ("-h", "--help"):
             arguments.insert(1, DEFAULT_ACTIONS[arguments[0]])
-        elif arguments[0] in ("vm", "image"):
+        elif arguments[0] in ("vm", "image", "context"):
             arguments[1] = SYNONYMS.get(first, first)
     parser = build_parser(arguments)
     try:
         args = parser.parse_args(arguments)
     except SystemExit as exit:  # argparse has printed its message already.
         return exit.code if isinstance(exit.code, int) else exits.USAGE
-    add_leading(args, leading)
     try:
-        status: int = args.run(args)
+        status = _run(args, leading)
         sys.stdout.flush()
     except NovaCronError as error:
         from novacron.cli.failure import print_error
@@ -152,4 +159,25 @@ def main(argv: Sequence[str] | None = None) -> int:
         if sys.stderr.isatty():
             print(file=sys.stderr)  # Behind the terminal's ^C.
         return EXIT_INTERRUPTED
+    return status
+
+
+def _run(args: argparse.Namespace, leading: Sequence[str]) -> int:
+    from novacron.cli.context_file import check_local
+    from novacron.cli.parser import add_leading
+
+    # `token` asks a node only with --cluster, `audit verify` only with --anchors.
+    asks_node = (
+        hasattr(args, "context")
+        and getattr(args, "cluster", True)
+        and getattr(args, "anchors", "") is not None
+    )
+    add_leading(args, leading)
+    if hasattr(args, "settings") and not asks_node:
+        check_local(args)
+    if getattr(args, "watch", False):
+        from novacron.cli.redrawing import watch
+
+        return watch(args)
+    status: int = args.run(args)
     return status

@@ -58,15 +58,20 @@ def add_shared_options(actions: Subparsers, *, passed_on: bool = True) -> None:
     """
     for parser in actions.choices.values():
         if parser.get_default("run") is not None:
-            if passed_on:
-                parser.add_argument(
-                    "--node",
-                    dest="at_node",
-                    metavar="NODE",
-                    help="have it done by this node of the cluster, by name or id",
-                )
-            add_node_options(parser)
-            add_configuration_options(parser)
+            add_asking_options(parser, passed_on=passed_on)
+
+
+def add_asking_options(parser: argparse.ArgumentParser, *, passed_on: bool = True) -> None:
+    """The same for one command."""
+    if passed_on:
+        parser.add_argument(
+            "--node",
+            dest="at_node",
+            metavar="NODE",
+            help="have it done by this node of the cluster, by name or id",
+        )
+    add_node_options(parser)
+    add_configuration_options(parser)
 
 
 def add_task_options(parser: argparse.ArgumentParser) -> None:

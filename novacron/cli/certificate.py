@@ -212,8 +212,10 @@ def own_material(node: StoredNode) -> OwnMaterial:
 
 def _renew_by_peers(args: argparse.Namespace) -> int:
     from novacron.cli.client import NodeNotRunningError, client_for
+    from novacron.cli.context_file import LOCAL
 
     args.address = args.token_file = args.ca_file = None
+    args.context = LOCAL
     try:
         client = client_for(args)
     except NodeNotRunningError as exc:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from novacron.cli.context_file import LOCAL, Context, Contexts, chosen
 from novacron.data_directory import DataDirectory
 from novacron.errors import (
     ApiError,
@@ -93,6 +94,9 @@ def add_node_options(parser: argparse.ArgumentParser) -> None:
 def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGroup:
     """Those that say which node to ask and as whom."""
     group = parser.add_argument_group("node")
+    group.add_argument(
+        "--context", metavar="CONTEXT", help="the cluster to ask, as `novacron context` lists it"
+    )
     group.add_argument(
         "--address",
         metavar="HOST:PORT",
@@ -355,7 +359,31 @@ def client_for(args: argparse.Namespace) -> NodeClient:
     Raises:
       NodeNotRunningError: no address was given and no node runs on the data directory.
       ConfigInvalidError: as :func:`novacron.config.load`.
+      ContextError: the context is unknown.
     """
+    # Decided once: a `context use` elsewhere does not turn a running command to another cluster.
+    args.context = chosen(args)
+    if args.context == LOCAL:
+        client = _local_client(args)
+    else:
+        context = Contexts().find(args.context)
+        given = {name: value for name in context._asdict() if (value := getattr(args, name))}
+        client = context_client(context._replace(**given))
+    client.node = getattr(args, "at_node", None) or ""
+    return client
+
+
+def context_client(context: Context) -> NodeClient:
+    """Takes nothing from the node of this host: its token must not reach another cluster."""
+    scheme, _, address = context.address.rstrip("/").rpartition("://")
+    host, _ = split_address(address)
+    tls = scheme.lower() != "http" if scheme else not is_loopback(host)
+    token = _token_in(Path(context.token_file).expanduser(), named=True)
+    ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
+    return NodeClient(address, token, ca_file, tls=tls)
+
+
+def _local_client(args: argparse.Namespace) -> NodeClient:
     from novacron.config import data_directory_for
     from novacron.config.options import load_beside_node
 
@@ -370,9 +398,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
         # Reached there by luck, and in no certificate: loopback is, always.
         address = f"{_THIS_MACHINE[host]}:{port}"
     ca_file = Path(args.ca_file) if args.ca_file else _authority(loaded, data)
-    client = NodeClient(address, read_token(args.token_file, data), ca_file, tls=tls)
-    client.node = getattr(args, "at_node", None) or ""
-    return client
+    return NodeClient(address, read_token(args.token_file, data), ca_file, tls=tls)
 
 
 def _expects_tls(loaded: LoadedConfiguration, host: str) -> bool:
@@ -454,11 +480,14 @@ def read_token(file: str | None, data: DataDirectory) -> str | None:
     Raises:
       NodeDeniedError: the file cannot be read.
     """
-    path = Path(file) if file else data.secrets / "admin.token"
+    return _token_in(Path(file) if file else data.secrets / "admin.token", named=file is not None)
+
+
+def _token_in(path: Path, *, named: bool) -> str | None:
     try:
         token = decode(path.read_bytes()).strip()
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
-        if file is None:
+        if not named:
             return None
         raise NodeDeniedError(
             f"cannot read the token file {path}",
@@ -471,7 +500,7 @@ def read_token(file: str | None, data: DataDirectory) -> str | None:
             why="it does not hold a token",
             remedy="name a file that holds an API token with --token-file",
         ) from exc
-    if not token.isascii() or (file and not token):
+    if not token.isascii() or (named and not token):
         raise NodeDeniedError(
             f"cannot read the token file {path}",
             why="it does not hold a token" if token else "it is empty",

@@ -28,6 +28,8 @@ _FILES = frozenset(("FILE", "DIR", "PATH"))
 _VMS, _IMAGES, _NODES = ("vms", "name"), ("images", "name"), ("nodes", "name")
 _NAMED = {
     "novacron vm NAME": _VMS,
+    "novacron events NAME": _VMS,
+    "novacron events NODE": _NODES,
     "novacron vm OLD": _VMS,
     "novacron vm [USER@]NAME": _VMS,
     "novacron vm VM": _VMS,
@@ -124,6 +126,11 @@ def _values(
             from argcomplete.completers import FilesCompleter
 
             found += FilesCompleter()(prefix)
+        elif kind == "CONTEXT":
+            from novacron.cli.context_file import LOCAL, ContextError, Contexts
+
+            with suppress(ContextError):
+                found += [LOCAL, *Contexts().known]
         elif kind == "KEY":
             from novacron.config.keys import all_keys
 

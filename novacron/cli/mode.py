@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import time
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
-from novacron.cli.client import add_node_options
+from novacron.cli.client import add_node_options, client_for
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.node import items_of
 from novacron.cli.progress import SHORT_ID, seconds, size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
-from novacron.cli.watching import Follower
 from novacron.config.options import add_configuration_options
-
-LOOK_EVERY: Final = 1.0
-"""Seconds; as often as the node samples unless told otherwise (``dwcp.detection.interval``)."""
 
 
 def register(subparsers: Subparsers) -> None:
@@ -37,41 +32,16 @@ def register(subparsers: Subparsers) -> None:
             ]
         ),
     )
-    parser.add_argument(
-        "--watch",
-        action="store_true",
-        help="show it again each time the mode of the node or of a path changes; with --json one "
-        "line each time",
-    )
     add_node_options(parser)
     add_configuration_options(parser)
-    parser.set_defaults(run=show)
+    parser.set_defaults(run=show, history=True)
 
 
 def show(args: argparse.Namespace) -> int:
-    follower = Follower(args, lambda sentence: print(f"# {sentence}"))
-    answer = follower.client.get("mode")
-    if not args.watch:
-        print(as_json(answer) if args.json else _shown(answer))
-        return 0
-    last: Any = None
-    while True:
-        now = _essence(answer)
-        if now != last:
-            _say(answer, json_line=args.json, first=last is None)
-            last = now
-        time.sleep(LOOK_EVERY)
-        answer = follower.get("mode")
-
-
-def _say(answer: Mapping[str, Any], *, json_line: bool, first: bool) -> None:
-    if json_line:
-        import json
-
-        print(json.dumps(answer, ensure_ascii=False), flush=True)
-        return
-    stamp = time.strftime("%H:%M:%S")
-    print(("" if first else "\n") + f"{stamp}\n{_shown(answer)}", flush=True)
+    answer = client_for(args).get("mode")
+    args.essence = _essence(answer)
+    print(as_json(answer) if args.json else _shown(answer))
+    return 0
 
 
 def _essence(answer: Mapping[str, Any]) -> tuple[Any, ...]:

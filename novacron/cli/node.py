@@ -112,6 +112,8 @@ def _add(
 
 def status(args: argparse.Namespace) -> int:
     answer = client_for(args).get("status")
+    if args.watch:
+        args.essence = {**answer, "uptime_seconds": None}
     print(as_json(answer) if args.json else pairs(_readable_status(answer)))
     return 0
 
@@ -160,6 +162,7 @@ def components(args: argparse.Namespace) -> int:
 def health(args: argparse.Namespace) -> int:
     answer = client_for(args).get(f"health?depth={args.depth}")
     rows = items_of(answer, "components")
+    args.essence = [(row.get("name"), row.get("state"), row.get("message")) for row in rows]
     unhealthy = any(row.get("state") == "unhealthy" for row in rows)
     if args.json:
         print(as_json(answer))

@@ -3,27 +3,19 @@
 from __future__ import annotations
 
 import argparse
-import json
-import os
-import sys
-import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from novacron.cli.client import NodeLacksError, NodeUnreachableError, add_node_options, client_for
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.progress import size
-from novacron.cli.redrawing import redrawn
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
 from novacron.cli.times import clock, latest
-from novacron.cli.watching import Follower
 from novacron.config.options import add_configuration_options
 
 Node = Mapping[str, Any]
 
-EVERY = 2.0
-"""Seconds between two looks of ``--watch``."""
 _COLUMNS = ("name", "state", "seen_by", "vms", "free_memory", "mode", "version", "id", "address")
 _LEAST = ("address", "id", "version", "mode")
 
@@ -45,22 +37,15 @@ def register(subparsers: Subparsers) -> None:
             ]
         ),
     )
-    parser.add_argument(
-        "-w",
-        "--watch",
-        action="store_true",
-        help="show it again whenever something changes; with --json an object a line",
-    )
     add_node_options(parser)
     add_configuration_options(parser)
     parser.set_defaults(run=show_nodes)
 
 
 def show_nodes(args: argparse.Namespace) -> int:
-    if args.watch:
-        return _watch(args)
     answer = _read(client_for(args).get)
-    print(as_json(answer) if args.json else _shown(answer["nodes"]))
+    shown = args.essence = _shown(answer["nodes"])
+    print(as_json(answer) if args.json else shown)
     return 0
 
 
@@ -70,22 +55,6 @@ def _read(get: Callable[[str], Any]) -> Any:
     except (NodeLacksError, NodeUnreachableError):
         # Its release is older than this command, or it runs without machines.
         return get("nodes")
-
-
-def _watch(args: argparse.Namespace) -> int:
-    follower = Follower(args, lambda text: print(cell(text), file=sys.stderr))
-    redraws = sys.stdout.isatty() and not args.json
-    last, drawn = "", 0
-    while True:
-        answer = _read(follower.get)
-        shown = _shown(answer["nodes"])
-        if redraws:
-            text, drawn = redrawn(shown, drawn, os.get_terminal_size(sys.stdout.fileno()))
-            print(text, end="", flush=True)
-        elif shown != last:
-            print(json.dumps(answer) if args.json else shown, flush=True)
-        last = shown
-        time.sleep(EVERY)
 
 
 def _shown(nodes: list[Node]) -> str:

@@ -5,12 +5,24 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 from importlib import import_module
+from typing import Any
 
 from novacron.cli import COMMANDS
 from novacron.cli.manual import Formatter, Parser, manual
 from novacron.config.options import add_configuration_options
 
 _DESCRIPTION = "Run, ask and look after a NovaCron node."
+
+WATCHED = {
+    **dict.fromkeys(("status", "components", "health", "environment", "peers", "dwcp", "mode"), ""),
+    **dict.fromkeys(("transfers list", "transfers show", "cluster status", "audit anchors"), ""),
+    **dict.fromkeys(("links", "ml list", "ml show", "alerts"), ""),
+    **dict.fromkeys(("vm list", "vm show", "vm snapshots", "replica list", "node capacity"), "vm"),
+    **dict.fromkeys(("image list", "image show", "pool list"), "image"),
+    "task list": "task",
+    "nodes": "node",
+}
+"""The commands that take ``--watch``, and the kind of event that has each look again at once."""
 
 
 def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentParser:
@@ -42,12 +54,34 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     if wanted not in COMMANDS:
         # For the help alone, since split_leading has taken them: argparse would hold the command's own
         # options against them, and find `vm console --log` ambiguous.
-        add_configuration_options(parser)
+        _add_leading_options(parser)
     subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     modules = [COMMANDS[wanted]] if wanted in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
     for module in modules:
         import_module(f"novacron.cli.{module}").register(subparsers)
+    _add_watch(parser)
     return parser
+
+
+def _add_watch(parser: argparse.ArgumentParser) -> None:
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for below in action.choices.values():
+                _add_watch(below)
+    kind = WATCHED.get(parser.prog.removeprefix("novacron "))
+    if kind is not None:
+        parser.add_argument(
+            "-w",
+            "--watch",
+            action="store_true",
+            help="show it again whenever something changes; with --json an object a line",
+        )
+        parser.set_defaults(woken_by=kind)
+
+
+def _add_leading_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--context", metavar="CONTEXT", help="the cluster to ask")
+    add_configuration_options(parser)
 
 
 def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -56,7 +90,7 @@ def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     Raises SystemExit on wrong usage.
     """
     parser = Parser(prog="novacron", add_help=False, allow_abbrev=False)
-    add_configuration_options(parser)
+    _add_leading_options(parser)
     parser.add_argument("command", nargs=argparse.REMAINDER)
     rest: list[str] = parser.parse_args(arguments).command
     return list(arguments[: len(arguments) - len(rest)]), rest
@@ -68,9 +102,9 @@ def add_leading(args: argparse.Namespace, leading: Sequence[str]) -> None:
     if not leading or not hasattr(args, "settings"):
         return
     parser = argparse.ArgumentParser()
-    add_configuration_options(parser)
+    _add_leading_options(parser)
     for name, value in vars(parser.parse_args(leading)).items():
-        behind = getattr(args, name)
+        behind: Any = getattr(args, name, None)
         setattr(args, name, value + behind if isinstance(value, list) else behind or value)
 
 

@@ -45,9 +45,13 @@ class Follower:
         Raises:
           ApiError: it refused, or was away for longer than :data:`PATIENCE` seconds.
         """
+        return self.patiently(lambda: self.client.get(path))
+
+    def patiently(self, ask: Callable[[], Any]) -> Any:
+        """What *ask* returns once the node is there. Raises as :meth:`get`."""
         try:
-            return self.client.get(path)
-        except NodeUnreachableError as exc:
+            return ask()
+        except (NodeUnreachableError, NodeNotRunningError) as exc:
             self.say(f"{exc.what}: {exc.why}; waiting up to {PATIENCE:g} s for it")
         deadline = time.monotonic() + PATIENCE
         while True:
@@ -55,7 +59,7 @@ class Follower:
             try:
                 # Anew each time: a node that takes a free port is elsewhere after a restart.
                 self.client = client_for(self._args)
-                answer = self.client.get(path)
+                answer = ask()
             except (NodeUnreachableError, NodeNotRunningError):
                 if time.monotonic() > deadline:
                     raise

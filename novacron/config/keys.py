@@ -33,7 +33,7 @@ RETIRED: dict[str, str] = {"cache.redis.coherency": ""}
 """Keys and sections that an earlier release had, and what to set instead, or an empty text. They are read,
 reported and ignored: an upgrade must not keep a node from starting on the file it has."""
 
-OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG"})
+OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT"})
 """Variables that set no key and are no mistake: the arguments in the environment file of the systemd
 unit, which systemd also hands to the process itself; and the file that keys are read from."""
 

@@ -120,14 +120,17 @@ def named_files(args: argparse.Namespace, environ: Mapping[str, str]) -> tuple[s
     return tuple(args.config) or ((named,) if named else ())
 
 
+def user_directory() -> str:
+    """Where this user's programs keep their settings."""
+    # The XDG base directory specification: a relative path is to be ignored.
+    own = os.environ.get("XDG_CONFIG_HOME", "")
+    return own if os.path.isabs(own) else os.path.join(os.path.expanduser("~"), ".config")
+
+
 def usual_file(access: int) -> tuple[str, ...]:
     """The file that is read when none is named: this user's, else the system's, else none. One to which
     this user has no *access*, as for :func:`os.access`, does not count."""
-    # The XDG base directory specification: a relative path is to be ignored.
-    own = os.environ.get("XDG_CONFIG_HOME", "")
-    if not os.path.isabs(own):
-        own = os.path.join(os.path.expanduser("~"), ".config")
-    for directory in (own, "/etc"):
+    for directory in (user_directory(), "/etc"):
         path = os.path.join(directory, "novacron", "novacron.yaml")
         if os.access(path, access):
             return (path,)

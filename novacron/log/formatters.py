@@ -122,9 +122,10 @@ class JsonFormatter(logging.Formatter):
         text = mask(_json(line))
         if len(text) > MAX_LINE:
             text = mask(_json(_shortened(line)))
-        # JSON leaves these two alone, but some readers take them for the end of a line; a lone
+        # JSON leaves these three alone, but some readers take them for the end of a line; a lone
         # surrogate cannot be written as UTF-8.
         text = text.replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
+        text = text.replace("\x85", "\\u0085")
         return text.encode("utf-8", "backslashreplace").decode("utf-8")
 
 
@@ -141,6 +142,7 @@ def _shortened(line: dict[str, Any]) -> dict[str, Any]:
 
 
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
+_CONTROLS[0x2028], _CONTROLS[0x2029] = "\\u2028", "\\u2029"
 _CONTROLS[10], _CONTROLS[13], _CONTROLS[9] = "\\n", "\\r", "\\t"
 """What a peer sends may end up in a message: it must not clear the screen or forge a line."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import stat
 from pathlib import Path
@@ -197,3 +198,18 @@ def test_verify_says_from_where_when_old_files_went(node: Booted) -> None:
     assert f"Records 1 to {found['pruned_through']} were removed because they were old" in node.run(
         "audit", "verify"
     )
+
+
+def test_what_a_spreadsheet_would_compute_is_exported_as_text(node: Booted, tmp_path: Path) -> None:
+    formulas, texts = ["=1+1", "@a", " -1", "'=1", "\t1"], ["'a", '<b>"a",\r\n=1']
+    for target in formulas + texts:
+        node.security.audit.append_blocking("vm.start", "token:abc", target)
+    path = tmp_path / "audit.csv"
+    node.run("audit", "export", "--format", "csv", "--output", str(path))
+    with path.open(newline="") as file:
+        targets = [row["target"] for row in csv.DictReader(file)][5:]
+    assert targets == [f"'{one}" for one in formulas] + texts
+    assert node.json("audit", "verify", "--path", str(path))["ok"]
+    # As earlier releases wrote it.
+    path.write_bytes(path.read_bytes().replace(b"'=", b"="))
+    assert node.json("audit", "verify", "--path", str(path))["ok"]

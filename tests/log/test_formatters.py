@@ -183,3 +183,9 @@ def test_any_record_becomes_one_json_line(message: str, extra: dict[str, Any]) -
     made.msg = message
     vars(made).update(extra)
     json.loads(JsonFormatter().format(made).encode())
+
+
+@pytest.mark.parametrize("formatter", [JsonFormatter(), PlainFormatter()])
+def test_no_kind_of_line_break_in_a_name_begins_a_line(formatter: logging.Formatter) -> None:
+    name = "a\r\n\x0b\x1c\x85\u2028\u2029b"
+    assert len(formatter.format(record("made %s", name, vm=name)).splitlines()) == 1

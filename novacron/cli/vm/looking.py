@@ -3,27 +3,20 @@
 from __future__ import annotations
 
 import argparse
-import json
-import os
-import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from novacron.cli.actions import add_node_action, part
 from novacron.cli.client import NodeLacksError, client_for
 from novacron.cli.progress import seconds, size
-from novacron.cli.redrawing import redrawn
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, pairs, table
 from novacron.cli.times import clock, latest
 from novacron.cli.vm.creating import port_text
-from novacron.cli.watching import Follower
 
 Vm = Mapping[str, Any]
 
 _COLUMNS = ("name", "state", "cpus", "memory", "address", "uptime")
-HOLD = 2.0
-"""Seconds until a watched list is read again although nothing was told."""
 
 
 def register(actions: Subparsers) -> None:
@@ -45,13 +38,6 @@ def register(actions: Subparsers) -> None:
         ],
     )
     listing.add_argument("--here", action="store_true", help="only those of the node that is asked")
-    listing.add_argument(
-        "-w",
-        "--watch",
-        action="store_true",
-        help="show it again whenever something changes; with --json an object a line",
-    )
-    listing.set_defaults(run=list_vms)
 
     show = add_node_action(
         actions,
@@ -68,9 +54,15 @@ def register(actions: Subparsers) -> None:
 
 
 def list_vms(args: argparse.Namespace) -> int:
-    if args.watch:
-        return _watch(args)
     answer = _read(client_for(args).get, here=args.here or args.at_node)
+    args.essence = (
+        (
+            [(vm["state"], vm["why"], vm["id"], _row(vm)[:5]) for vm in _all(answer)],
+            [(node["name"], node["status"]) for node in answer.get("nodes", [])],
+        )
+        if args.watch
+        else None
+    )
     print(as_json(answer) if args.json else _listed(answer))
     return 0
 
@@ -84,28 +76,6 @@ def _read(get: Callable[[str], Any], here: object) -> Any:
             # Its release is older than this command: it was upgraded and not restarted yet.
             pass
     return get("vms")
-
-
-def _watch(args: argparse.Namespace) -> int:
-    follower = Follower(args, lambda text: print(cell(text), file=sys.stderr))
-    redraws = sys.stdout.isatty() and not args.json
-    seen = follower.get("events?wait=0")["next"]
-    last: object = None
-    drawn = 0
-    while True:
-        answer = _read(follower.get, here=args.here or args.at_node)
-        # What counts as a change, where every second of an uptime would be one.
-        changed: object = (
-            [(vm["state"], vm["why"], vm["id"], _row(vm)[:5]) for vm in _all(answer)],
-            [(node["name"], node["status"]) for node in answer.get("nodes", [])],
-        )
-        if redraws:
-            text, drawn = redrawn(_listed(answer), drawn, os.get_terminal_size(sys.stdout.fileno()))
-            print(text, end="", flush=True)
-        elif changed != last:
-            print(json.dumps(answer) if args.json else _listed(answer), flush=True)
-        last = changed
-        seen = follower.get(f"events?kind=vm&wait={HOLD:g}&after={seen}")["next"]
 
 
 def _all(answer: Mapping[str, Any]) -> list[Vm]:
@@ -172,6 +142,7 @@ def _address(vm: Vm) -> str | None:
 
 def show_vms(args: argparse.Namespace) -> int:
     vm = client_for(args).get(f"vms/{part(args.name)}", "")
+    args.essence = {**vm, "uptime_seconds": None}
     print(as_json(vm) if args.json else pairs(readable(vm)))
     return 0
 

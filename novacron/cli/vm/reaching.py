@@ -15,6 +15,7 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, part
 from novacron.cli.client import CHANGE_DEADLINE, client_for
+from novacron.cli.context_file import LOCAL
 from novacron.cli.failure import print_error
 from novacron.cli.stored import ArgumentError, Subparsers, duration
 from novacron.cli.streaming import StreamBrokenError, run
@@ -322,6 +323,8 @@ def node_arguments(args: argparse.Namespace) -> list[str]:
             path = option != "address"
             shown = str(Path(value).expanduser().absolute()) if path else value
             found += [f"--{option.replace('_', '-')}", shown]
+    if args.context and (args.context != LOCAL or not (args.address or args.data_dir)):
+        found += ["--context", args.context]
     for file in args.config:
         found += ["--config", str(Path(file).absolute())]
     for override in args.settings:

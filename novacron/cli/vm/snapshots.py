@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from novacron.cli.actions import add_node_action, add_task_options, part
-from novacron.cli.client import client_for
+from novacron.cli.client import NodeRefusedError, client_for
 from novacron.cli.following import Work
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
@@ -85,6 +85,8 @@ def restore_snapshot(args: argparse.Namespace) -> int:
 
 
 def list_snapshots(args: argparse.Namespace) -> int:
+    if args.delete and args.watch:
+        raise NodeRefusedError("--delete and --watch do not go together", remedy="leave one out")
     if args.delete:
         path = f"vms/{part(args.name)}/snapshots/{part(args.delete)}"
         with Work(args) as work:

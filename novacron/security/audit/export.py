@@ -11,10 +11,12 @@ import csv
 import io
 import ipaddress
 import json
+import re
 from typing import Any
 
 from novacron import documents
 from novacron.record import Record
+from novacron.security.audit.record import parse
 
 COLUMNS = (
     "seq",
@@ -29,6 +31,10 @@ COLUMNS = (
     "hash",
 )
 FORMATS = ("jsonl", "csv", "cef")
+
+_FORMULA = re.compile(r"'*(?:[\t\r\n]|\s*[=+@-])")
+"""How a cell begins that a spreadsheet would compute. It gets an apostrophe, also before those it has:
+so exactly one can be taken away again."""
 
 _SEVERITIES = {"denied": 6, "failure": 5}
 _NOTABLE = ("audit.restarted", "audit.head_rebuilt", "audit.repaired", "audit.lost")
@@ -83,7 +89,8 @@ def render(record: dict[str, Any], line: bytes, format: str, version: str) -> st
     """One record, with its line's end. *line*: as it stands in the log; *version*: of the product."""
     if format == "csv":
         values = {**record, "details": documents.canonical(record["details"]).decode()}
-        return _row([str(values[column]) for column in COLUMNS])
+        cells = [str(values[column]) for column in COLUMNS]
+        return _row([f"'{cell}" if _FORMULA.match(cell) else cell for cell in cells])
     if format == "cef":
         return _cef(record, version) + "\n"
     return line.decode("ascii", "replace") + "\n"
@@ -96,6 +103,17 @@ def is_csv(first_line: bytes) -> bool:
 
 def line_of_row(row: list[str]) -> bytes:
     """The log's line for a row of CSV; a row that is none gives one that is none either."""
+    plain = [cell.removeprefix("'") if _FORMULA.match(cell) else cell for cell in row]
+    line = _line(plain)
+    if plain != row:
+        try:
+            parse(line)
+        except ValueError:
+            return _line(row)  # Earlier releases added no apostrophe: it is the text's own.
+    return line
+
+
+def _line(row: list[str]) -> bytes:
     try:
         record: dict[str, Any] = dict(zip(COLUMNS, row, strict=True))
         record["seq"] = int(record["seq"])

@@ -1,0 +1,151 @@
+"""Many clients that follow the events of a real node, beside the bare WebSocket library."""
+
+from __future__ import annotations
+
+import json
+import resource
+import select
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import trio
+from trio_websocket import ConnectionClosed, WebSocketRequest, serve_websocket
+from wsproto import ConnectionType, WSConnection
+from wsproto.events import AcceptConnection, Request, TextMessage
+
+from bench.harness import ROOT, BenchError, child_environment, percentile, python
+from bench.node import Boot, cpu_seconds
+from novacron.cli.client import NodeClient, split_address
+
+RATE = 5
+"""Events a second."""
+_REASON = "x" * 100
+"""Makes an event about 230 bytes."""
+_PATIENCE = 60.0
+
+
+def measure_events(clients: int = 1000, seconds: float = 10.0) -> dict[str, Any]:
+    """Delay from an event to its arrival, and the server's processor time, with that of the calls
+    which cause the events."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    count = max(1, round(seconds * RATE))
+    with (
+        tempfile.TemporaryDirectory() as work,
+        # All clients come at once, with one token.
+        Boot(Path(work, "data"), "--set", f"api.rate_burst={clients + 200}") as node,
+    ):
+        token = (node.data_dir / "secrets/admin.token").read_text().strip()
+        client = NodeClient(node.address("rest"), token, None, tls=False)
+        ours = _follow(
+            client.address,
+            token,
+            node.process.pid,
+            clients,
+            count,
+            lambda: client.post("node/cordon", {"reason": _REASON}),
+        )
+        node.stop()
+    with subprocess.Popen(
+        python("-m", "bench.api_events"),
+        cwd=ROOT,
+        env=child_environment(),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    ) as server:
+        assert server.stdin is not None
+        assert server.stdout is not None
+        address, write = server.stdout.readline().decode().strip(), server.stdin.write
+        bare = _follow(address, "none", server.pid, clients, count, lambda: write(b"."))
+    ratio = bare["cpu_us_per_message"] / ours["cpu_us_per_message"]
+    return {"clients": clients, **ours, "ratio_to_bare": round(ratio, 2), "bare": bare}
+
+
+def _follow(
+    address: str, token: str, pid: int, clients: int, count: int, cause: Callable[[], object]
+) -> dict[str, float]:
+    def cause_all() -> None:
+        for number in range(1, count + 1):
+            cause()
+            time.sleep(max(0.0, began + number / RATE - time.monotonic()))
+
+    with ExitStack() as stack:
+        poll = stack.enter_context(select.epoll())
+        streams = {}
+        headers = [(b"authorization", f"Bearer {token}".encode())]
+        for _ in range(clients):
+            stream = stack.enter_context(
+                socket.create_connection(split_address(address), _PATIENCE)
+            )
+            protocol = WSConnection(ConnectionType.CLIENT)
+            stream.sendall(protocol.send(Request(address, "/api/v1/events", extra_headers=headers)))
+            streams[stream.fileno()] = stream, protocol
+            poll.register(stream, select.EPOLLIN)
+        for stream, protocol in streams.values():
+            protocol.receive_data(answer := stream.recv(65536))
+            if not isinstance(next(protocol.events(), None), AcceptConnection):
+                raise BenchError(f"a client was refused: {answer!r}")
+        began, before = time.monotonic(), cpu_seconds(pid)
+        causing = stack.enter_context(ThreadPoolExecutor(1)).submit(cause_all)
+        delays: list[float] = []
+        while len(delays) < clients * count:
+            if time.monotonic() > began + count / RATE + _PATIENCE:
+                causing.result()
+                raise BenchError(f"{len(delays)} of {clients * count} messages came")
+            for descriptor, _ in poll.poll(1):
+                stream, protocol = streams[descriptor]
+                protocol.receive_data(stream.recv(65536))
+                delays += [
+                    time.time() - json.loads(message.data)["time"]
+                    for message in protocol.events()
+                    if isinstance(message, TextMessage)
+                ]
+            # A reader that sleeps in epoll has the server pay for waking it, with each message.
+            time.sleep(0.001)
+        causing.result()
+        cpu, took = cpu_seconds(pid) - before, time.monotonic() - began
+    delays.sort()
+    return {
+        "messages": len(delays),
+        "p50_ms": round(1000 * percentile(delays, 0.5), 1),
+        "p99_ms": round(1000 * percentile(delays, 0.99), 1),
+        "cpu_us_per_message": round(1e6 * cpu / len(delays), 1),
+        "cpu_share": round(cpu / took, 3),
+    }
+
+
+async def _serve_bare() -> None:
+    """trio-websocket alone: a message to all clients for each byte on standard input."""
+    texts: list[str] = []
+    changed = trio.Event()
+
+    async def follow(request: WebSocketRequest) -> None:
+        connection, sent = await request.accept(), 0
+        with suppress(ConnectionClosed):
+            while True:
+                if sent == len(texts):
+                    await changed.wait()
+                await connection.send_message(texts[sent])
+                sent += 1
+
+    async with trio.open_nursery() as nursery:
+        server: Any = await nursery.start(serve_websocket, follow, "127.0.0.1", 0, None)
+        print(f"127.0.0.1:{server.port}", flush=True)
+        causes = trio.lowlevel.FdStream(0)
+        while await causes.receive_some(1):
+            texts.append(json.dumps({"time": time.time(), "data": 2 * _REASON}))
+            changed.set()
+            changed = trio.Event()
+        nursery.cancel_scope.cancel()
+
+
+if __name__ == "__main__":
+    trio.run(_serve_bare)

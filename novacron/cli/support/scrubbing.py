@@ -1,0 +1,65 @@
+"""Taking secrets out by their form. The node masks those it knows; other programs' logs do not."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from novacron.log.redaction import MASK, mask
+
+_WORDS = "password|passwd|passphrase|secret|token|pin-value|api[_-]?key|authorization|cookie"
+_MEMBER = re.compile(rf"(?:{_WORDS}|user_data|webhooks?|webhook_url|headers)$", re.IGNORECASE)
+_REFERENCES = ("file:", "env:", "credential:")
+"""These say where a secret is, which is often what is wrong."""
+_KEY = re.compile(
+    r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\s]|\\+[nr])*(?:-----END [A-Z ]*-----)?"
+)
+"""On lines of its own, or with its line breaks escaped."""
+_FORMS = tuple(
+    re.compile(form, re.IGNORECASE)
+    for form in (
+        r"(://)[^/\s]+(?=@)",
+        r"(https?://[^\s?]{1,2000}\?)\S+",
+        r"(\b(?:Bearer|Authorization: Basic) )[\w.~+/=-]{8,}",
+        rf"""((?:{_WORDS})(?:=|["']: ?)|password: )(?:"[^"]*"|'[^']*'|\S+)""",
+    )
+)
+"""Each keeps its group, and loses the rest."""
+
+
+def scrub(value: Any) -> Any:
+    """A value of JSON, without what looks like a secret or stands under the name of one."""
+    if isinstance(value, dict):
+        return {name: MASK if _is_secret(name, one) else scrub(one) for name, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [scrub(one) for one in value]
+    if not isinstance(value, str):
+        return value
+    text = _KEY.sub(MASK, mask(value))
+    for form in _FORMS:
+        text = form.sub(rf"\1{MASK}", text)
+    return text
+
+
+def scrub_file(text: str) -> str:
+    """The same of a document or a log; what was JSON still is."""
+    try:
+        return json.dumps(scrub(json.loads(text)), indent=2) + "\n"
+    except (ValueError, RecursionError):
+        return scrub_lines(text)
+
+
+def scrub_lines(text: str) -> str:
+    return "\n".join(map(_line, _KEY.sub(MASK, text).split("\n")))
+
+
+def _line(line: str) -> str:
+    try:
+        return json.dumps(scrub(json.loads(line)))
+    except (ValueError, RecursionError):
+        return str(scrub(line))
+
+
+def _is_secret(name: str, value: Any) -> bool:
+    return bool(value and _MEMBER.search(name)) and not str(value).startswith(_REFERENCES)

@@ -1,0 +1,8 @@
+"""The bench of the events, at its smallest."""
+
+from bench.api_events import measure_events
+
+
+def test_every_client_of_both_servers_gets_every_event() -> None:
+    found = measure_events(clients=20, seconds=0.6)
+    assert found["messages"] == found["bare"]["messages"] == 60
