@@ -34,8 +34,9 @@ _PATIENCE = 60.0
 def measure_events(clients: int = 1000, seconds: float = 10.0) -> dict[str, Any]:
     """Delay from an event to its arrival, and the server's processor time, with that of the calls
     which cause the events."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft < 2 * clients:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     count = max(1, round(seconds * RATE))
     with (
         tempfile.TemporaryDirectory() as work,

@@ -9,9 +9,10 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+import os
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -82,7 +83,9 @@ class WebSocket:
         key = find_header(self._scope["headers"], b"sec-websocket-key") or b""
         # For whoever counts answers; the connection sends nothing of it.
         await self._send({"type": "http.response.start", "status": 101, "headers": []})
-        stream = _HandedOver(_HEAD % key.strip(), *self._scope["state"]["hand_over"]())
+        stream = self._stream = _HandedOver(
+            _HEAD % key.strip(), *self._scope["state"]["hand_over"]()
+        )
         request = await wrap_server_stream(
             self._nursery, stream, max_message_size=MOST, receive_buffer_size=READ
         )
@@ -135,6 +138,15 @@ class WebSocket:
                 remedy="open the stream again, after the last message that was read",
             )
 
+    def offer(self, frames: bytes) -> bool:
+        """Send what :func:`text_frames` made, without waiting. False: not now, use :meth:`send`."""
+        assert self._connection is not None
+        if self._torn or self._connection.closed or not self._stream.idle():
+            return False
+        if frames and not self._stream.send_nowait(frames):
+            self._nursery.start_soon(self._pong)  # The rest goes out before it.
+        return True
+
     async def tell(self, content: Mapping[str, Any]) -> None:
         """Send *content* as a text."""
         await self.send(json.dumps(content))
@@ -155,15 +167,25 @@ class WebSocket:
                 return
 
     async def _keep_alive(self) -> None:
+        while True:
+            await trio.sleep(HEARTBEAT)
+            # Not a ping: its answer would have to wait until a slow client has read what is before
+            # it. That its host acknowledges is enough, see below.
+            await self._pong()
+
+    async def _pong(self) -> None:
         from trio_websocket import ConnectionClosed
 
         assert self._connection is not None
         with suppress(ConnectionClosed):
-            while True:
-                await trio.sleep(HEARTBEAT)
-                # Not a ping: its answer would have to wait until a slow client has read what is before
-                # it. That its host acknowledges is enough, see below.
-                await self._connection.pong()
+            await self._connection.pong()
+
+
+def text_frames(texts: Iterable[str]) -> bytes:
+    """*texts* as a server sends them: the same bytes for every client."""
+    from wsproto.frame_protocol import FrameProtocol
+
+    return b"".join(map(FrameProtocol(client=False, extensions=[]).send_data, texts))
 
 
 async def _watch(stream: _HandedOver) -> None:
@@ -237,6 +259,14 @@ class _HandedOver(trio.abc.Stream):
         self._first = head + read
         self._stream = stream
         self._socket = raw
+        self._sending = False
+        self._unsent = b""
+        self._tls: Any = stream if isinstance(stream, trio.SSLStream) else None
+        # Trio has no public way to write TLS without waiting. In a release without these, all wait.
+        self._direct = (
+            self._tls is None
+            or {"_ssl_object", "_outgoing", "_inner_send_lock"} <= vars(stream).keys()
+        )
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         if self._first:
@@ -245,7 +275,35 @@ class _HandedOver(trio.abc.Stream):
         return await self._stream.receive_some(max_bytes)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        await self._stream.send_all(data)
+        unsent, self._unsent = self._unsent, b""
+        self._sending = True
+        await self._stream.send_all(unsent + data if unsent else data)
+        self._sending = False
+
+    def idle(self) -> bool:
+        """Whether the kernel has all that was sent, so that :meth:`send_nowait` may follow."""
+        if self._sending or self._unsent or not self._direct:
+            return False
+        tls = self._tls
+        return tls is None or not (tls._outgoing.pending or tls._inner_send_lock.locked())
+
+    def send_nowait(self, data: bytes) -> bool:
+        """Whether the kernel took all of *data*. The next :meth:`send_all` sends the rest, or finds
+        the connection broken."""
+        if self._tls is not None:
+            try:
+                self._tls._ssl_object.write(data)
+            except OSError:
+                self.abort()
+                return False
+            data = self._tls._outgoing.read()
+        with suppress(OSError):
+            data = data[os.write(self._socket.fileno(), data) :]
+        if self._tls is None:
+            self._unsent = data
+        elif data:
+            self._tls._outgoing.write(data)
+        return not data
 
     async def wait_send_all_might_not_block(self) -> None:
         await self._stream.wait_send_all_might_not_block()

@@ -9,6 +9,7 @@ from typing import Any
 import httpx
 import pytest
 import trio
+import trio.testing
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
 from novacron.api.websocket import feed, streams
@@ -21,9 +22,11 @@ from tests.api.test_streams import opened, refusal
 
 
 @pytest.fixture
-async def events(node: Node) -> AsyncIterator[Events]:
+async def events(node: Node, request: pytest.FixtureRequest) -> AsyncIterator[Events]:
     assert node.orchestration is not None
-    async with serving(node.api(rate_limit=1e6, rate_burst=10**6)):
+    async with serving(
+        node.api(rate_limit=1e6, rate_burst=10**6, tls=getattr(request, "param", "off"))
+    ):
         yield node.orchestration.events
 
 
@@ -81,6 +84,21 @@ async def test_a_client_is_told_what_cannot_be_replayed(node: Node, events: Even
         assert (await take(stream))[0]["name"] == "new"
 
 
+@pytest.mark.parametrize("events", ["off", "on"], indirect=True)
+async def test_those_who_keep_up_are_written_to_at_once_also_when_the_first_has_left(
+    node: Node, events: Events, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with opened(node, "/events") as first, opened(node, "/events") as second:
+        await first.aclose()
+        await trio.testing.wait_all_tasks_blocked()
+        monkeypatch.delattr(websocket.WebSocket, "send")
+        # The last is more than the kernel takes in one write.
+        for length in (1, 1000, 1_000_000):
+            events.publish("vm", "1", "x" * length)
+            assert len((await take(second))[0]["name"]) == length
+
+
+@pytest.mark.parametrize("events", ["off", "on"], indirect=True)
 async def test_a_slow_reader_is_cut_off_with_the_reason_and_resumes(
     node: Node, events: Events, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,6 +107,7 @@ async def test_a_slow_reader_is_cut_off_with_the_reason_and_resumes(
     async with opened(node, "/events") as stream:
         for _ in range(count):
             events.publish("vm", "1", "web", why="x" * 8000)
+            await trio.lowlevel.checkpoint()
         while feed._followers.values[()]:
             await trio.sleep(0.2)
         (*found, last), code = await rest_of(stream)

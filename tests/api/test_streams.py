@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
@@ -41,7 +42,10 @@ async def opened(
     if role is not None:
         headers["authorization"] = f"Bearer {await node.token(role)}"
     given = [(name.encode(), value.encode()) for name, value in headers.items()]
-    transport = await trio.open_tcp_stream(host, int(port))
+    transport: Any = await trio.open_tcp_stream(host, int(port))
+    if node.settings.tls == "on":
+        context = ssl.create_default_context(cafile=node.directory.pki / "ca.pem")
+        transport = trio.SSLStream(transport, context, server_hostname=host, https_compatible=True)
     async with transport, trio.open_nursery() as nursery:
         connection = await wrap_client_stream(
             nursery, transport, f"{host}:{port}", f"/api/v1{path}", extra_headers=given

@@ -1,27 +1,40 @@
-"""The feed of events, for many clients at once. A client has no queue: only its place in the feed."""
+"""The feed of events, for many clients at once. A client has no queue: only its place in the feed.
+
+Waking a task costs several times what a write does. So one task writes to all clients that are up to date,
+and a client's own task runs only while it is behind.
+"""
 
 from __future__ import annotations
 
 import json
 import resource
+from functools import cache
 from typing import TYPE_CHECKING
 
 import trio
 
 from novacron import observe
 from novacron.api.errors import FeedFullError
+from novacron.http.websocket import WebSocket, text_frames
 from novacron.orchestration.events import Event, Events
 
 if TYPE_CHECKING:
-    from novacron.http.websocket import WebSocket
     from novacron.orchestration.requests import FollowEvents
 
 SHARE = 0.75
 """Of the connections and open files, what followers may take: calls and probes need the rest."""
-ENCODED = 256
-"""Events whose text is kept, so that it is made once for all clients."""
+BATCH = 64
+"""Events in one write; and clients that are written to before other tasks have their turn."""
 
 _followers = observe.Gauge("novacron_api_event_followers", "WebSockets that follow the events.")
+
+
+class _Client:
+    def __init__(self, stream: WebSocket, request: FollowEvents, position: int) -> None:
+        self.stream = stream
+        self.filters = request.kind, request.name
+        self.position = position
+        self.behind = trio.Event()
 
 
 class Feed:
@@ -31,7 +44,8 @@ class Feed:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._most = int(SHARE * min(max_connections, files))
         self._count = 0
-        self._texts: dict[int, str] = {}
+        self._up_to_date: set[_Client] = set()
+        self._turn = trio.Lock()
 
     async def serve(self, events: Events, request: FollowEvents, stream: WebSocket) -> None:
         """Send what *request* asks for until the client closes.
@@ -51,34 +65,62 @@ class Feed:
         try:
             await stream.accept()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._send, events, position, request, stream)
+                nursery.start_soon(self._catch_up, events, _Client(stream, request, position))
+                nursery.start_soon(self._broadcast, events)
                 while await stream.receive() is not None:
                     pass
                 nursery.cancel_scope.cancel()
         finally:
             self._add(-1)
 
-    async def _send(
-        self, events: Events, position: int, request: FollowEvents, stream: WebSocket
-    ) -> None:
+    async def _catch_up(self, events: Events, client: _Client) -> None:
         while True:
-            lost = events.lost(position)
-            found = events.since(position, request.kind, request.name)
-            position = events.number - 1
-            if lost:
-                await stream.tell({"lost": True})
-            for event in found:
-                await stream.send(self._text(event))
-            await events.wait_past(position)
+            while client.position != events.number - 1:
+                lost = events.lost(client.position)
+                found = events.since(client.position, *client.filters)
+                client.position = events.number - 1
+                if lost:
+                    await client.stream.tell({"lost": True})
+                for event in found:
+                    await client.stream.send(_text(event))
+            client.behind = trio.Event()
+            self._up_to_date.add(client)
+            try:
+                await client.behind.wait()
+            finally:
+                self._up_to_date.discard(client)
 
-    def _text(self, event: Event) -> str:
-        text = self._texts.get(event.number)
-        if text is None:
-            if len(self._texts) >= ENCODED:
-                self._texts.clear()
-            text = self._texts[event.number] = json.dumps(event._asdict(), separators=(",", ":"))
-        return text
+    async def _broadcast(self, events: Events) -> None:
+        """Each client has this task. One runs, and the next takes over when that client leaves."""
+        async with self._turn:
+            while True:
+                position, clients = events.number - 1, list(self._up_to_date)
+                for start in range(0, len(clients), BATCH):
+                    self._offer(
+                        events, self._up_to_date.intersection(clients[start : start + BATCH])
+                    )
+                    await trio.lowlevel.checkpoint()
+                await events.wait_past(position)
+
+    def _offer(self, events: Events, clients: set[_Client]) -> None:
+        @cache
+        def frames(position: int, kind: str | None, name: str | None) -> bytes:
+            return text_frames(map(_text, events.since(position, kind, name)))
+
+        newest = events.number - 1
+        for client in clients:
+            if newest - client.position <= BATCH and client.stream.offer(
+                frames(client.position, *client.filters)
+            ):
+                client.position = newest
+            else:
+                self._up_to_date.remove(client)
+                client.behind.set()
 
     def _add(self, clients: int) -> None:
         self._count += clients
         _followers.set(self._count)
+
+
+def _text(event: Event) -> str:
+    return json.dumps(event._asdict(), separators=(",", ":"))

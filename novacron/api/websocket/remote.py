@@ -90,6 +90,10 @@ class RemoteStream:
         else:
             await self._frames.send(BYTES, message)
 
+    def offer(self, frames: bytes) -> bool:
+        """Never taken: between nodes messages have other frames."""
+        return False
+
     async def tell(self, content: Mapping[str, Any]) -> None:
         await self.send(json.dumps(content))
 

@@ -34,6 +34,7 @@ ASKED = (
     "peers",
     "mode",
     "dwcp",
+    "links",
     "transfers",
     "cluster",
     "cluster/nodes",
