@@ -39,6 +39,7 @@ COMMANDS = {
     "send": "sending",
     "receive": "sending",
     "transfers": "transfers",
+    "links": "links",
     "dwcp": "dwcp",
     "hde": "hde",
     "mode": "mode",
@@ -63,6 +64,7 @@ COMMANDS = {
     "events": "events",
     "context": "context",
     "support": "support",
+    "ml": "ml",
     "help": "help",
     "completion": "completion",
 }
@@ -75,6 +77,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "ml": "list",
     "replica": "list",
     "node": "capacity",
     "cluster": "status",
