@@ -16,7 +16,7 @@ _DESCRIPTION = "Run, ask and look after a NovaCron node."
 WATCHED = {
     **dict.fromkeys(("status", "components", "health", "environment", "peers", "dwcp", "mode"), ""),
     **dict.fromkeys(("transfers list", "transfers show", "cluster status", "audit anchors"), ""),
-    **dict.fromkeys(("links", "ml list", "ml show", "alerts"), ""),
+    **dict.fromkeys(("links", "ml list", "ml show", "alerts list"), ""),
     **dict.fromkeys(("vm list", "vm show", "vm snapshots", "replica list", "node capacity"), "vm"),
     **dict.fromkeys(("image list", "image show", "pool list"), "image"),
     "task list": "task",

@@ -52,7 +52,7 @@ FILES = {
     "log/novacron.log": 8 * MIB,
     "log/novacron.log.1": 2 * MIB,
     "log/etcd.log": MIB,
-    "vm/*/launcher.log": MIB,
+    "vm/launcher.log": MIB,
     "vm/run/*/qemu.log": MIB // 16,
 }
 """Below the data directory, and the bytes that are taken from the end of each."""
