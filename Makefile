@@ -10,6 +10,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 NATIVE := $(wildcard native/*.py native/cdef/* native/include/* native/src/* native/launcher/*)
+WEB := novacron/api/web
 C_FILES := $(wildcard native/include/*.h native/src/*.c native/src/*.h native/launcher/*.c native/launcher/*.h native/tests/*.c native/tests/*.h native/fuzz/*.c bench/lab/*.c bench/lab/*.h guest/*.c tests/security/*.c)
 PY_DIRS := novacron native tests bench guest docs setup.py
 
@@ -103,7 +104,7 @@ wheel: install ## Build a wheel into dist/.
 
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
-	@rm -rf novacron/_native/*.so novacron/vm/novacron-launcher native/_nc.c native/*.o native/tests/build native/fuzz/build
+	@rm -rf $(WEB)/page/vendor novacron/_native/*.so novacron/vm/novacron-launcher native/_nc.c native/*.o native/tests/build native/fuzz/build
 	@find novacron native tests bench guest docs -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The interpreter the environment was made from may be gone since (an upgrade of the system): then
@@ -135,13 +136,18 @@ $(VENV)/.stamp-develop: requirements-dev.lock $(VENV)/.stamp-runtime
 	@$(call locked,requirements-dev.lock)
 	@touch $@
 
+# npm may have come since the package was built without the page's libraries.
+ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(filter test,$(MAKECMDGOALS))),test)
+.PHONY: $(VENV)/.stamp-package
+endif
 # editable_mode=compat: a plain path entry. The default import hook costs every start milliseconds.
 # The locked setuptools builds it, hence no isolated build environment to download.
-$(VENV)/.stamp-package: pyproject.toml setup.py $(NATIVE) $(VENV)/.stamp-runtime
+$(VENV)/.stamp-package: pyproject.toml setup.py $(NATIVE) $(wildcard $(WEB)/*.json) $(VENV)/.stamp-runtime
 	@command -v "$${CC:-cc}" >/dev/null || { echo "make: there is no C compiler ($${CC:-cc}). On Debian and Ubuntu: apt install gcc; or name one: make run CC=clang" >&2; exit 1; }
 	@$(BIN)/python -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h")))' || { echo "make: the headers of $(PYTHON) (Python.h) are missing. On Debian and Ubuntu: apt install python3-dev" >&2; exit 1; }
 	@echo 'Building the C extension and the launcher'
 	@$(PIP) install --quiet --no-deps --no-build-isolation --config-settings editable_mode=compat --editable .
+	@test -d $(WEB)/page/vendor || echo 'The web page has no consoles: npm is missing, or cannot fetch xterm and noVNC.' >&2
 	@touch $@
 
 # A start that has to compile its own sources takes a third longer, and an environment that forbids

@@ -1,12 +1,56 @@
-"""Builds the C extension and the launcher; everything else stands in pyproject.toml."""
+"""Builds the C extension and the launcher, and collects the web page's libraries; everything
+else stands in pyproject.toml."""
 
 import os
+import shutil
+import subprocess
+import tempfile
 from glob import glob
+from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
+from setuptools.errors import SetupError
 
 LAUNCHER = "novacron/vm/novacron-launcher"
+WEB = Path("novacron/api/web")
+# Browsers load these as they are.
+LIBRARIES = {
+    "@xterm/xterm": ("lib/xterm.mjs", "css/xterm.css", "LICENSE"),
+    "@xterm/addon-fit": ("lib/addon-fit.mjs", "LICENSE"),
+    "@novnc/novnc": ("core/**/*.js", "vendor/**/*.js", "AUTHORS", "**/LICENSE*"),
+}
+
+
+class BuildWithLibraries(build_py):
+    """Also fetches what the page's consoles need, as the lock file names it."""
+
+    def run(self) -> None:
+        super().run()
+        target = Path("" if self.editable_mode else self.build_lib, WEB, "page/vendor")
+        if os.environ.get("WITHOUT_WEB_CONSOLES") or not shutil.which("npm"):
+            self.warn("built without npm: the web page will have no consoles")
+            return
+        with tempfile.TemporaryDirectory() as scratch:
+            for name in ("package.json", "package-lock.json"):
+                shutil.copy(WEB / name, scratch)
+            command = "npm ci --ignore-scripts --no-audit --no-fund --prefer-offline"
+            if subprocess.run(command.split(), cwd=scratch, check=False).returncode == 0:
+                self._collect(Path(scratch, "node_modules"), target)
+            elif not self.editable_mode:
+                raise SetupError(
+                    "npm cannot fetch xterm and noVNC; WITHOUT_WEB_CONSOLES=1 builds without them"
+                )
+
+    def _collect(self, modules: Path, target: Path) -> None:
+        shutil.rmtree(target, ignore_errors=True)
+        for package, patterns in LIBRARIES.items():
+            source = modules / package
+            for file in (file for pattern in patterns for file in source.glob(pattern)):
+                copy = target / file.relative_to(source.parent)
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copyfile(file, copy)
 
 
 class BuildNative(build_ext):
@@ -32,6 +76,6 @@ class BuildNative(build_ext):
 # The extension keeps to Python's stable ABI: one wheel serves 3.11 and everything after it.
 setup(
     cffi_modules=["native/build_ffi.py:ffibuilder"],
-    cmdclass={"build_ext": BuildNative},
+    cmdclass={"build_ext": BuildNative, "build_py": BuildWithLibraries},
     options={"bdist_wheel": {"py_limited_api": "cp311"}},
 )

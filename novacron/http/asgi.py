@@ -49,7 +49,8 @@ def foreign_site(scope: Scope) -> str:
     Programs send no ``Origin``."""
     origin = find_header(scope["headers"], b"origin")
     if origin is None:
-        return ""
+        fetched = find_header(scope["headers"], b"sec-fetch-site")
+        return "another site" if fetched in (b"cross-site", b"same-site") else ""
     host = find_header(scope["headers"], b"host") or b""
     scheme, _, site = origin.decode("latin-1").lower().partition("://")
     default = {"http": ":80", "https": ":443"}.get(scheme, "")

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.placing.rebalancing import Rebalancing
     from novacron.orchestration.replication.replicas import Replicas
     from novacron.orchestration.tasks import Tasks
+    from novacron.orchestration.usage import Usage
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -68,6 +69,7 @@ class Orchestration(Announcer, ObservableComponent):
     images: Images
     tasks: Tasks
     events: Events
+    usage: Usage
     peers: Peers
     host: OwnHost
     neighbours: Neighbours
@@ -131,6 +133,7 @@ class Orchestration(Announcer, ObservableComponent):
             log.warning(notice)
         self.machines, self.images = parts.machines, parts.images
         self.tasks, self.events = parts.tasks, parts.events
+        self.usage = parts.usage
         await self.failover.open()
         async with trio.open_nursery() as nursery:
             problems = await parts.find(nursery)
@@ -213,6 +216,7 @@ class Orchestration(Announcer, ObservableComponent):
         if self._parts is not None:
             await self.failover.leave()
             await self._parts.close()
+            await self._parts.usage.save()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._obstacle is not None:

@@ -125,7 +125,7 @@ class Parts:
             peers,
         )
         self.indexing = Indexing(self.inventory, self.pools, peers)
-        self.usage = Usage(self.power)
+        self.usage = Usage(self.power, data.root / "vm" / "usage")
         self.agent = Agent(
             self.inventory,
             self.hypervisor,

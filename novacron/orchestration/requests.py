@@ -311,6 +311,14 @@ class ReadLog(OfVm):
     bytes: int = Field(65536, ge=1, le=1024**2, description="How much of its end, in bytes.")
 
 
+class ReadUsage(Request):
+    span: Literal["hour", "day"] = Field("day", description="How far back.")
+
+
+class ReadVmUsage(ReadUsage, OfVm):
+    """What a machine has used."""
+
+
 class OpenConsole(OfVm):
     """The serial console of a machine."""
 

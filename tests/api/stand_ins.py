@@ -22,6 +22,7 @@ from novacron.component import (
 )
 from novacron.errors import NotFoundError
 from novacron.orchestration.events import Events
+from novacron.orchestration.usage import Usage
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
 from tests.api.machine_views import VM_ID, image_view, move_plan, vm_summary, vm_view
@@ -379,6 +380,7 @@ class OrchestrationStandIn(InCluster):
         self.images = ImagesStandIn(self.told)
         self.tasks = TasksStandIn()
         self.events = Events()
+        self.usage = Usage(None, None)
         self.reason: str | None = None
         self.join(line or Switchboard().node("one"))
 

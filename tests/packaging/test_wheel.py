@@ -45,6 +45,19 @@ def test_every_tracked_file_of_the_package_is_in_the_wheel(wheel: Path) -> None:
     assert not [name for name in packed if name.split("/")[0] in {"tests", "bench", "native"}]
 
 
+def test_the_wheel_holds_the_libraries_of_the_page_with_their_licences(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        packed = {name.partition("/page/vendor/")[2] for name in archive.namelist()}
+    assert {"xterm/lib/xterm.mjs", "xterm/LICENSE", "addon-fit/LICENSE"} <= packed
+    assert {
+        "novnc/core/rfb.js",
+        "novnc/docs/LICENSE.MPL-2.0",
+        "novnc/vendor/pako/LICENSE",
+    } <= packed
+    assert not [path for path in files() if "vendor" in path.parts]
+    assert "://" not in (ROOT / "novacron/api/web/package-lock.json").read_text()
+
+
 def test_the_wheel_declares_the_command_and_the_licence(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         [points] = [name for name in archive.namelist() if name.endswith("entry_points.txt")]

@@ -19,6 +19,10 @@ class Node(Group):
         """What this host has for machines, what they were promised, and its QEMU."""
         return await self._orchestration.capacity()
 
+    async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:
+        """What this host has used of its processors, memory, disks and network."""
+        return self._orchestration.usage.view(request.span)
+
     async def cordon(self, caller: Caller, request: requests.Cordon) -> JsonObject:
         """Take no new machines. Those that are here go on, and can be started."""
         return await self._orchestration.cordon(request.reason, request.until)
@@ -78,4 +82,13 @@ class Node(Group):
                 "DrainPlan",
             ),
             row("node.undrain", "node.drain", "POST", "/node/undrain", self.undrain),
+            row(
+                "node.usage",
+                "vm.read",
+                "GET",
+                "/node/usage",
+                self.usage,
+                "ReadUsage",
+                "UsageHistory",
+            ),
         )

@@ -60,6 +60,14 @@ class OfNode(Request):
     )
 
 
+class ReadAudit(Request):
+    """A page of the audit log."""
+
+    before: int | None = Field(None, ge=1, description="Only records below this number.")
+    limit: int = Field(100, ge=1, le=500, description="How many at most.")
+    search: str = Field("", max_length=200, description="Words that each record holds.")
+
+
 class OfToken(Request):
     """One token."""
 

@@ -75,6 +75,15 @@ class Trust(Group):
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
         return {"shared": True, "append_only": not may_change, "anchors": entries}
 
+    async def audit(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
+        """Records of this node's audit log, newest first: ask again with `next` as `before`."""
+        from novacron.security.audit.reading import newest
+
+        directory = self._services.security.audit.directory
+        return await trio.to_thread.run_sync(
+            newest, directory, request.before, request.limit, request.search
+        )
+
     def table(self) -> tuple[Operation, ...]:
         row = partial(Operation, forgiving=True)
         return (
@@ -95,6 +104,9 @@ class Trust(Group):
                 self.anchors,
                 "OfNode",
                 "AnchorList",
+            ),
+            Operation(
+                "audit.list", "audit.read", "GET", "/audit", self.audit, "ReadAudit", "AuditPage"
             ),
         )
 

@@ -110,6 +110,11 @@ class Vms(Group):
         answer: JsonObject = await self._machines.log(request)
         return answer
 
+    async def usage(self, caller: Caller, request: requests.ReadVmUsage) -> JsonObject:
+        """What a machine has used of processors, memory, disks and network while it ran on this node."""
+        machine = await self._machines.view(request.vm)
+        return self._orchestration.usage.view(request.span, machine["id"])
+
     def table(self) -> tuple[Operation, ...]:
         row = partial(Operation, orchestrated=True)
         one, snapshots, disks = "/vms/{vm}", "/vms/{vm}/snapshots", "/vms/{vm}/disks"
@@ -180,6 +185,15 @@ class Vms(Group):
                 lasts="timeout",
             ),
             row("vm.log", "vm.log", "GET", one + "/log", self.log, "ReadLog", "ConsoleLog"),
+            row(
+                "vm.usage",
+                "vm.read",
+                "GET",
+                one + "/usage",
+                self.usage,
+                "ReadVmUsage",
+                "UsageHistory",
+            ),
         )
 
     @property

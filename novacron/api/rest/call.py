@@ -40,6 +40,7 @@ class Call:
         self.status: int | None = None
         """Of the answer, once it has begun."""
         self.reading = False
+        self.by_cookie = False
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":

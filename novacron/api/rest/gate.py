@@ -45,9 +45,13 @@ from novacron.security.access.policy import RULES, decide
 
 if TYPE_CHECKING:
     from novacron.api.services import Services
+    from novacron.api.web.sessions import Sessions
     from novacron.api.websocket.streams import Streams
 
 log = logging.getLogger("novacron.api")
+
+SESSION = PREFIX + "/session"
+"""Where browsers log in and out."""
 
 DENIAL_COST = 10.0
 """Tokens a denied call takes from its address: guessing is answered ten times slower than work."""
@@ -95,13 +99,20 @@ class Gate:
 
         return Streams(self._services)
 
+    @cached_property
+    def _sessions(self) -> Sessions:
+        from novacron.api.web.sessions import Sessions
+
+        return Sessions(self._services.identity.node_id, self._security.audit)
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         call = Call(scope, send)
         try:
             with trio.move_on_after(self._request_timeout) as deadline:
                 # Calls that are meant to take long put it off.
                 call.scope["state"]["deadline"] = deadline
-                await self._pass(call, receive)
+                if not await self._before_login(call):
+                    await self._pass(call, receive)
             if deadline.cancelled_caught:
                 raise self._late(call)
         except Disconnected:
@@ -110,6 +121,17 @@ class Gate:
             await self._refuse(call, exc, receive)
         except Exception as exc:
             await self._incident(call, exc)
+
+    async def _before_login(self, call: Call) -> bool:
+        """Answer what a browser needs to show the login; whether the call was for that."""
+        path = call.scope["path"]
+        if call.method == "GET" and path == SESSION:
+            await self._sessions.tell(call.scope, call.send)
+        elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
+            from novacron.api.web.files import serve
+
+            await serve(call.scope, call.send)
+        return call.status is not None
 
     async def _pass(self, call: Call, receive: Receive) -> None:
         try:
@@ -135,8 +157,9 @@ class Gate:
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
             why = ""
-            if stream and (site := foreign_site(call.scope)):
-                # Browsers let any page open a WebSocket anywhere, with whatever they know of the user.
+            if (stream or call.by_cookie) and (site := foreign_site(call.scope)):
+                # Browsers let any page open a WebSocket anywhere, with whatever they know of the user;
+                # and to SameSite, another port of this host is the same site.
                 why, remedy = f"a page of {site} asks for it", "open it from a page of this node"
         if why:
             _denied.inc("forbidden")
@@ -164,6 +187,9 @@ class Gate:
 
     async def _authenticate(self, call: Call) -> Principal:
         header = find_header(call.scope["headers"], b"authorization")
+        if header is None and find_header(call.scope["headers"], b"cookie"):
+            header = self._sessions.authorization(call.scope)
+            call.by_cookie = header is not None
         if header is not None:
             scheme, _, secret = header.decode("latin-1").partition(" ")
             if scheme.lower() != "bearer":
@@ -244,6 +270,8 @@ class Gate:
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
 
     def _route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
+        if path == SESSION:
+            return SESSION, "access.read", self._sessions.answer
         try:
             operation, in_path = self.router.find(call.method, path)
         except RouteNotFoundError:

@@ -98,6 +98,7 @@ RULES: dict[str, Rule] = {
     "node.drain": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "node.remove": Rule(Role.OPERATOR, changes=True),
+    "audit.read": Rule(Role.ADMIN),
     "token.read": Rule(Role.ADMIN),
     "token.create": Rule(Role.ADMIN, changes=True),
     "token.revoke": Rule(Role.ADMIN, changes=True),

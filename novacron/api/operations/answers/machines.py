@@ -308,6 +308,27 @@ class ConsoleLog(Answer):
     text: str
 
 
+class UsageSample(Answer):
+    """Means over one step. Null: it was not measured."""
+
+    at: int = Field(description="When the step began; seconds since the epoch.")
+    cpu_percent: float | None = Field(description="Of one processor.")
+    memory_bytes: float | None = Field(description="Of the host's memory.")
+    read_bps: float | None = Field(description="Bytes a second from disks.")
+    written_bps: float | None = Field(description="Bytes a second to disks.")
+    received_bps: float | None = Field(description="Bytes a second from the network.")
+    sent_bps: float | None = Field(description="Bytes a second to the network.")
+
+
+class UsageHistory(Answer):
+    """What a host or a machine has used."""
+
+    start: int = Field(description="Of the span's first step; seconds since the epoch.")
+    end: int = Field(description="Start of its last step, which goes on.")
+    step_seconds: int
+    samples: list[UsageSample] = Field(description="Oldest first; none for when it did not run.")
+
+
 class MoveCheck(Answer):
     """What another node has for a machine."""
 

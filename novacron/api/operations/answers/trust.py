@@ -4,7 +4,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from novacron.api.operations.answers.answer import Answer
+from novacron.api.operations.answers.answer import Answer, Object
 
 Scope = Literal["node", "cluster"]
 
@@ -106,3 +106,11 @@ class AnchorList(Answer):
         description="Whether the database keeps nodes from changing them."
     )
     anchors: list[Anchor]
+
+
+class AuditPage(Answer):
+    """Records of the audit log, newest first."""
+
+    records: list[Object] = Field(description="`docs/reference/audit-log.md` has their members.")
+    next: int | None = Field(description="What to give as `before`; null: there are no older ones.")
+    damaged: int = Field(description="Lines that were left out because they fail their own hash.")

@@ -1,0 +1,70 @@
+"""What the web page's first view costs a browser that has nothing of it yet, and a list of 1,000 machines."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from pathlib import Path
+from statistics import median
+
+from bench.browser import Browser, chromium
+from bench.harness import Figures
+from bench.node import Boot
+
+# By the browser's own clock, until the frame that shows the view is drawn.
+_STOPWATCH = """
+new MutationObserver(() => document.querySelector('.view') &&
+    requestAnimationFrame(() => setTimeout(() => window.shownAt ??= performance.now()))
+).observe(document, {childList: true, subtree: true})
+"""
+_BYTES = "performance.getEntries().reduce((sum, entry) => sum + (entry.transferSize ?? 0), 0)"
+
+_MANY = """{
+    const vms = Array.from({length: %d}, (_, n) => ({
+        id: `id-${n}`, name: `web-${n}`, state: n %% 7 ? 'running' : 'stopped', node: `node-${n %% 20}`,
+        cpus: 2, memory_bytes: 2 ** 31, image: 'debian-12', addresses: [], uptime_seconds: 60 * n,
+    }));
+    const answer = JSON.stringify({vms, elsewhere: [], nodes: []}), real = fetch;
+    fetch = async (url, more) => url.endsWith('/cluster/vms') ? new Response(answer) : real(url, more);
+    window.askedAt = performance.now();
+    window.shownAt = null;
+    document.querySelector('.view').remove();
+    location.hash = '/machines';
+}"""
+
+
+def show_many(browser: Browser, machines: int) -> None:
+    """Open the list of machines. They are made up in the browser: this is about drawing them."""
+    browser.run(_MANY % machines)
+    browser.see(f"of {machines}")
+
+
+def measure_page(runs: int = 7) -> Figures:
+    """Medians. ``bytes`` came over the wire, headers and calls included."""
+    sizes, seconds, many = [], [], []
+    with (
+        tempfile.TemporaryDirectory(prefix="novacron-bench-", ignore_cleanup_errors=True) as name,
+        Boot(Path(name, "data")) as node,
+        chromium(Path(name, "browser")) as browser,
+    ):
+        address = node.address("rest")
+        browser.log_in(address, (node.data_dir / "secrets/admin.token").read_text().strip())
+        browser.ask("Page.addScriptToEvaluateOnNewDocument", source=_STOPWATCH)
+        for _ in range(runs):
+            browser.open("about:blank")
+            browser.wait("!window.shownAt")
+            browser.ask("Network.clearBrowserCache")
+            browser.open(f"http://{address}/")
+            seconds.append(browser.wait("window.shownAt") / 1000)
+            sizes.append(browser.run(_BYTES))
+            show_many(browser, 1000)
+            many.append(browser.wait("shownAt && shownAt - askedAt") / 1000)
+    return {
+        "bytes": median(sizes),
+        "seconds": round(median(seconds), 3),
+        "thousand_vms_seconds": round(median(many), 3),
+    }
+
+
+if __name__ == "__main__":
+    print(json.dumps(measure_page()))

@@ -1,0 +1,173 @@
+"""Debian's headless Chromium, used as a person would: by mouse and keys, and by what is to be read.
+
+It speaks the DevTools protocol over a pipe. A WebDriver would bring the whole desktop browser along.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import itertools
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from bench.harness import BenchError
+
+DEADLINE = 300.0
+"""For whatever a machine that is busy otherwise must do at last."""
+
+_FLAGS = (
+    "--remote-debugging-pipe",
+    "--no-sandbox",  # It has none for root, and sees our own page alone.
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--disable-background-networking",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+)
+_KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, ""), "/": (191, "/"), "]": (221, "")}
+_IN_FRONT = "(document.querySelector('dialog[open]') ?? document.querySelector({!r}))"
+
+
+class Browser:
+    """One tab."""
+
+    def __init__(self, pipe: socket.socket) -> None:
+        self._pipe = pipe
+        self._received = b""
+        self._numbers = itertools.count(1)
+        self._session: dict[str, str] = {}
+        self.faults: list[str] = []
+        """Exceptions that no script caught, and what the page's policy blocked."""
+        target = self.ask("Target.createTarget", url="about:blank")
+        self._session = self.ask("Target.attachToTarget", **target, flatten=True)
+        for domain in ("Runtime", "Log", "Page"):
+            self.ask(f"{domain}.enable")
+        self.resize(1280, 800)
+
+    def ask(self, method: str, **params: Any) -> Any:
+        number = next(self._numbers)
+        request = {"id": number, "method": method, "params": params, **self._session}
+        self._pipe.sendall(json.dumps(request).encode() + b"\0")
+        while (message := self._next()).get("id") != number:
+            told = message.get("params", {})
+            if "exceptionDetails" in told or told.get("entry", {}).get("source") == "security":
+                self.faults.append(json.dumps(told))
+        if "error" in message:
+            raise BenchError(f"{method}: {message['error']}")
+        return message["result"]
+
+    def _next(self) -> Any:
+        while b"\0" not in self._received:
+            if not (more := self._pipe.recv(1 << 20)):
+                raise BenchError("chromium-headless-shell has ended, or is not installed")
+            self._received += more
+        message, _, self._received = self._received.partition(b"\0")
+        return json.loads(message)
+
+    def run(self, script: str) -> Any:
+        done = self.ask(
+            "Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True
+        )
+        if "exceptionDetails" in done:
+            raise BenchError(f"{script}: {done['result'].get('description')}")
+        return done["result"].get("value")
+
+    def wait(self, script: str) -> Any:
+        """What *script* gives, once that is true."""
+        give_up = time.monotonic() + DEADLINE
+        while time.monotonic() < give_up and not self.faults:
+            with contextlib.suppress(BenchError):  # What it looks at is not there yet.
+                if found := self.run(script):
+                    return found
+            time.sleep(0.1)
+        raise BenchError(f"never true: {script}\n{self.faults}\n{self.text()}")
+
+    def open(self, url: str) -> None:
+        self.ask("Page.navigate", url=url)
+
+    def text(self, within: str = "body") -> str:
+        return str(self.run(f"document.querySelector({within!r}).innerText"))
+
+    def see(self, text: str, within: str = "body") -> None:
+        shown = rf"document.querySelector({within!r}).innerText.replace(/\s+/g, ' ')"
+        self.wait(f"{shown}.includes({json.dumps(text)})")
+
+    def click(self, text: str, within: str = "body") -> None:
+        """The control with that text or label, once nothing covers it."""
+        x, y = self.wait(f"""{{
+            const found = [...{_IN_FRONT.format(within)}.querySelectorAll('a, button, summary, input')]
+                .find(one => (one.ariaLabel ?? one.innerText) === {text!r} && !one.disabled);
+            found.scrollIntoView({{block: 'center'}});
+            const box = found.getBoundingClientRect();
+            const at = [box.x + box.width / 2, box.y + box.height / 2];
+            found.contains(document.elementFromPoint(...at)) && at
+        }}""")
+        for type in ("mousePressed", "mouseReleased"):
+            self.ask("Input.dispatchMouseEvent", type=type, x=x, y=y, button="left", clickCount=1)
+
+    def fill(self, label: str, value: str | Path | bool) -> None:
+        """Type into the field whose label begins so, choose from it, tick it, or give it a file."""
+        field = f"""[...{_IN_FRONT.format("body")}.querySelectorAll('label')]
+            .find(one => one.textContent.startsWith({label!r})).control"""
+        tag = self.wait(f"{field}.localName")
+        if isinstance(value, Path):
+            handle = self.ask("Runtime.evaluate", expression=field)["result"]["objectId"]
+            self.ask("DOM.setFileInputFiles", files=[str(value)], objectId=handle)
+        elif isinstance(value, bool):
+            self.run(f"{field}.checked = {json.dumps(value)}")
+        elif tag == "select":
+            self.run(f"[...{field}].find(one => one.text.startsWith({value!r})).selected = true")
+        else:
+            self.run(f"{field}.focus(); document.activeElement.select()")
+            self.type(value)
+
+    def type(self, text: str) -> None:
+        self.ask("Input.insertText", text=text)
+
+    def press(self, key: str, *, control: bool = False) -> None:
+        code, text = _KEYS[key]
+        event = {"key": key, "windowsVirtualKeyCode": code, "modifiers": 2 * control}
+        self.ask("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
+        self.ask("Input.dispatchKeyEvent", type="keyUp", **event)
+
+    def log_in(self, address: str, token: str) -> None:
+        self.open(f"http://{address}/")
+        self.fill("Token", token)
+        self.press("Enter")
+        self.see("Nodes up")
+
+    def resize(self, width: int, height: int, scheme: str = "light") -> None:
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.ask("Emulation.setDeviceMetricsOverride", **size)
+        preferred = {"name": "prefers-color-scheme", "value": scheme}
+        self.ask("Emulation.setEmulatedMedia", features=[preferred])
+
+    def screenshot(self) -> bytes:
+        return base64.b64decode(self.ask("Page.captureScreenshot")["data"])
+
+
+@contextlib.contextmanager
+def chromium(folder: Path) -> Iterator[Browser]:
+    """A browser that keeps its files in *folder*, and can reach 127.0.0.1 alone."""
+    ours, theirs = socket.socketpair()
+    ours.settimeout(DEADLINE)
+    start = 'exec chromium-headless-shell "$@" 3<&0 4<&0 </dev/null >/dev/null 2>&1'
+    with theirs:
+        process = subprocess.Popen(
+            ["sh", "-c", start, "sh", *_FLAGS, f"--user-data-dir={folder}"],
+            stdin=theirs.fileno(),
+            start_new_session=True,
+        )
+    with ours, process:
+        try:
+            yield Browser(ours)
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)

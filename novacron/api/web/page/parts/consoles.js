@@ -1,0 +1,154 @@
+// <serial-console vm=ID> and <guest-screen vm=ID>. Their libraries are loaded when one is first shown.
+
+import { openSocket, path } from "./api.js";
+import { h, update } from "./dom.js";
+import { badge, button, note, problem, row } from "./widgets.js";
+
+const MISSING = {
+  message: "This node was built without xterm and noVNC, which show consoles",
+  remedy: "Install npm and build NovaCron again. Until then, `novacron vm console` opens the console",
+};
+
+/** Subclasses have `load()` for their library, `attach(socket)`, `dispose()` and `tools()`. */
+class Console extends HTMLElement {
+  async connectedCallback() {
+    this.status = h("span", { role: "status" }, badge("connecting"));
+    this.frame = h("div", { class: "frame" });
+    const full = button("Full screen", () => this.frame.requestFullscreen());
+    // Tab belongs to the guest, so the keyboard needs another way out.
+    const leave = (event) => {
+      if (!(event.ctrlKey && (event.key === "]" || event.code === "BracketRight"))) return;
+      event.stopPropagation();
+      full.focus();
+    };
+    this.frame.addEventListener("keydown", leave, true);
+    this.replaceChildren(row(this.status, note("Ctrl+] leaves the console"), this.tools?.(), full), this.frame);
+    try {
+      await this.load();
+    } catch {
+      return this.replaceChildren(problem(MISSING));
+    }
+    this.connect();
+  }
+
+  disconnectedCallback() {
+    this.dispose();
+    this.socket?.close();
+  }
+
+  /** A machine that moves or restarts ends the stream: it is opened again, wherever it is then. */
+  connect(pause = 1000) {
+    if (!this.isConnected) return;
+    this.socket = openSocket(path`/vms/${this.getAttribute("vm")}/${this.stream}`);
+    this.socket.addEventListener("open", () => {
+      pause = 1000;
+      update(this.status, badge("connected"));
+    });
+    this.socket.addEventListener("close", ({ reason }) => {
+      update(this.status, [badge("connecting again"), note(reason)]);
+      setTimeout(() => this.connect(Math.min(2 * pause, 15000)), pause);
+    });
+    this.attach(this.socket);
+  }
+}
+
+/**
+ * The document as xterm is to see it. xterm makes style elements and attributes, which the page's policy
+ * blocks; the same styles are allowed through the object model. The sheets are collected in `sheets`.
+ */
+function styledByScript(sheets) {
+  function createElement(tag) {
+    const element = document.createElement(tag === "style" ? "template" : tag);
+    if (tag === "style") {
+      const sheet = new CSSStyleSheet();
+      sheets.push(sheet);
+      document.adoptedStyleSheets.push(sheet);
+      Object.defineProperty(element, "textContent", { set: (text) => sheet.replaceSync(text) });
+    }
+    element.setAttribute = (name, value) => {
+      if (name === "style") element.style.cssText = value;
+      else Element.prototype.setAttribute.call(element, name, value);
+    };
+    return element;
+  }
+  const own = (name) => (typeof document[name] === "function" ? document[name].bind(document) : document[name]);
+  return new Proxy(document, { get: (_, name) => (name === "createElement" ? createElement : own(name)) });
+}
+
+class SerialConsole extends Console {
+  stream = "console";
+  sheets = [];
+
+  async load() {
+    const style = h("link", { rel: "stylesheet", href: "/web/vendor/xterm/css/xterm.css" });
+    [this.xterm, this.addon] = await Promise.all([
+      import("../vendor/xterm/lib/xterm.mjs"),
+      import("../vendor/addon-fit/lib/addon-fit.mjs"),
+      new Promise((onload, onerror) => this.append(Object.assign(style, { onload, onerror }))),
+    ]);
+  }
+
+  open() {
+    const terminal = new this.xterm.Terminal({
+      documentOverride: styledByScript(this.sheets),
+      fontFamily: "ui-monospace, Menlo, Consolas, monospace",
+      fontSize: 14,
+      scrollback: 5000,
+    });
+    const fit = new this.addon.FitAddon();
+    terminal.loadAddon(fit);
+    terminal.open(this.frame);
+    terminal.onData((text) => {
+      if (this.socket.readyState === WebSocket.OPEN) this.socket.send(new TextEncoder().encode(text));
+    });
+    // What is replayed may ask where the cursor is. Nobody waits for that answer any more.
+    terminal.parser.registerCsiHandler({ final: "n" }, () => this.replaying);
+    this.resizes = new ResizeObserver(() => fit.fit());
+    this.resizes.observe(this.frame);
+    terminal.focus();
+    return terminal;
+  }
+
+  attach(socket) {
+    this.terminal ??= this.open();
+    socket.onopen = () => {
+      this.replaying = true;
+      this.terminal.reset();
+    };
+    socket.onmessage = ({ data }) => {
+      if (data instanceof ArrayBuffer) this.terminal.write(new Uint8Array(data), () => (this.replaying = false));
+    };
+  }
+
+  dispose() {
+    this.resizes?.disconnect();
+    this.terminal?.dispose();
+    document.adoptedStyleSheets = document.adoptedStyleSheets.filter((one) => !this.sheets.includes(one));
+  }
+}
+
+class GuestScreen extends Console {
+  stream = "screen";
+
+  async load() {
+    this.RFB = (await import("../vendor/novnc/core/rfb.js")).default;
+  }
+
+  tools() {
+    return button("Ctrl+Alt+Del", () => this.screen?.sendCtrlAltDel());
+  }
+
+  attach(socket) {
+    this.screen = Object.assign(new this.RFB(this.frame, socket), { scaleViewport: true, background: "#000" });
+    this.screen.addEventListener("connect", () => this.screen.focus());
+    this.screen.addEventListener("disconnect", () => (this.screen = null));
+    this.frame.querySelector("canvas").tabIndex = 0;
+  }
+
+  dispose() {
+    this.screen?.disconnect();
+  }
+}
+
+customElements.define("serial-console", SerialConsole);
+customElements.define("guest-screen", GuestScreen);

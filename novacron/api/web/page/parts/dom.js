@@ -1,0 +1,64 @@
+// Elements from data. Nothing here parses markup, so a text is always a text.
+
+const SVG = new Set(["svg", "path"]);
+const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
+
+const present = (value) => value != null && value !== false;
+const flat = (children) => [children].flat(Infinity).filter((one) => present(one) && one !== "");
+
+/** An element. `key` tells it from its siblings when it is drawn again. */
+export function h(tag, attributes, ...children) {
+  const element = SVG.has(tag)
+    ? document.createElementNS("http://www.w3.org/2000/svg", tag)
+    : document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) {
+    if (name === "key" || HANDLERS.includes(name)) element[name] = value;
+    else if (present(value)) set(element, name, value === true ? "" : value);
+  }
+  element.append(...flat(children));
+  return element;
+}
+
+function set(element, name, value) {
+  // The page's policy allows styles from scripts, but not as attributes.
+  if (name === "style") element.style.cssText = value;
+  else element.setAttribute(name, value);
+}
+
+/** Make `parent` hold `children`, changing as little as will do: focus, selection and input stay. */
+export function update(parent, children) {
+  const spare = [...parent.childNodes];
+  const wanted = flat(children).map((child) => {
+    const fresh = child instanceof Node ? child : new Text(child);
+    const at = spare.findIndex((old) => old.key === fresh.key && old.nodeName === fresh.nodeName);
+    return at < 0 ? fresh : adjust(spare.splice(at, 1)[0], fresh);
+  });
+  for (const old of spare) old.remove();
+  wanted.forEach((node, at) => {
+    if (parent.childNodes[at] !== node) parent.insertBefore(node, parent.childNodes[at] ?? null);
+  });
+}
+
+function adjust(old, fresh) {
+  if (old instanceof Text) {
+    if (old.data !== fresh.data) old.data = fresh.data;
+    return old;
+  }
+  for (const { name } of [...old.attributes]) {
+    if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+  }
+  for (const { name, value } of fresh.attributes) {
+    if (old.getAttribute(name) !== value) set(old, name, value);
+  }
+  for (const name of HANDLERS) old[name] = fresh[name];
+  if (old.type === "checkbox") old.checked = fresh.checked;
+  // Custom elements fill themselves.
+  if (!old.localName.includes("-")) update(old, [...fresh.childNodes]);
+  return old;
+}
+
+/** Draw the view again from what it has. */
+export const redraw = () => dispatchEvent(new Event("redraw"));
+
+/** Have the view ask the node again. */
+export const refresh = () => dispatchEvent(new Event("refresh"));

@@ -1,0 +1,38 @@
+// Figures as people read and type them.
+
+const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+const short = (value) => Number(value.toFixed(value < 100 ? 1 : 0));
+const known = (format) => (value) => (value == null ? "–" : format(value));
+const MOMENT = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "medium" });
+
+export const bytes = known((value) => {
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), UNITS.length - 1);
+  return `${short(value / 1024 ** power)} ${UNITS[power]}`;
+});
+export const rate = known((value) => `${bytes(value)}/s`);
+export const percent = known((value) => `${short(value)} %`);
+export const moment = known((seconds) => MOMENT.format(1000 * seconds));
+
+export const duration = known((seconds) => {
+  if (seconds < 1) return `${short(1000 * seconds)} ms`;
+  if (seconds < 120) return `${short(seconds)} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  return seconds < 172800 ? `${short(seconds / 3600)} h` : `${short(seconds / 86400)} days`;
+});
+
+/** A size for a field: `parseSize` reads it back as the same. */
+export const exactSize = (value) =>
+  value % 1024 ** 3 ? `${value / 1024 ** 2} MiB` : `${value / 1024 ** 3} GiB`;
+
+export function parseSize(text) {
+  // Not a comma before three digits: "1,024" is a thousand to some and one to others.
+  const [, number, unit] = /^(\d+(?:\.\d+|,\d\d?)?)\s*([kmgt])i?b?$/i.exec(text) ?? [];
+  if (!unit) throw new Error("write a number and a unit, such as 512 MiB or 2G");
+  return Math.round(number.replace(",", ".") * 1024 ** (1 + "kmgt".indexOf(unit.toLowerCase())));
+}
+
+/** RFC 4180. What a spreadsheet would take for a formula gets an apostrophe. */
+export function csv(rows) {
+  const cell = (value) => String(value ?? "").replace(/^\s*[=+@-]/, "'$&").replaceAll('"', '""');
+  return rows.map((row) => `"${row.map(cell).join('","')}"\r\n`).join("");
+}

@@ -1,0 +1,101 @@
+// Forms in dialogs. A field is named as in the request, so that the node's complaints find it.
+
+import { h, update } from "./dom.js";
+import { parseSize } from "./format.js";
+import { attempt, follow } from "./notices.js";
+import { button, note, options, problem, row } from "./widgets.js";
+
+/** `parse` turns the text into the request's value, or throws. Empty text is left out, or `blank`. */
+export function field(label, name, { hint, parse, blank, tag = "input", ...more } = {}, ...children) {
+  const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+  const input = h(tag, { name, ...plain, ...more }, children);
+  Object.assign(input, { parse, blank, caption: label });
+  return h("label", {}, h("span", {}, label), input, note(hint));
+}
+
+export const size = (label, name, more) => field(label, name, { parse: parseSize, ...more });
+export const check = (label, name, checked) => field(label, name, { type: "checkbox", checked });
+
+export const select = (label, name, choices, chosen, more) =>
+  field(label, name, { tag: "select", ...more }, options(choices, chosen));
+
+export const nameField = (value, required = true) =>
+  field("Name", "name", { value, required, hint: "Letters, digits, hyphens and dots" });
+
+function read(form) {
+  const values = {};
+  for (const input of form.querySelectorAll("[name]")) {
+    const text = input.value.trim();
+    try {
+      if (input.type === "checkbox") values[input.name] = input.checked;
+      else if (input.type === "file") values[input.name] = input.files[0];
+      else if (text) values[input.name] = input.parse ? input.parse(text) : text;
+      else if (input.blank) values[input.name] = input.blank;
+    } catch (error) {
+      throw Object.assign(error, { errors: [{ where: `body.${input.name}`, message: error.message }] });
+    }
+  }
+  return values;
+}
+
+/** The error in the words of the form; marks the fields that it is about. */
+function located(form, error) {
+  if (!error.errors) return error;
+  const faults = error.errors.map(({ where, message }) => {
+    const input = form.elements.namedItem(where.split(/[.[]/)[1]);
+    input?.setAttribute("aria-invalid", "true");
+    input?.closest("details")?.setAttribute("open", "");
+    input?.focus();
+    return `${input?.caption ?? where}: ${message}`;
+  });
+  return new Error(faults.join("\n"));
+}
+
+/**
+ * Ask for `fields`, and call `submit(values, signal)`; the signal tells that the dialog was closed.
+ * The dialog stays if that is refused. A task that comes of it is followed.
+ */
+export function ask(title, verb, fields, submit, look = "primary") {
+  const closed = new AbortController();
+  const complaint = h("div", {});
+  const go = h("button", { class: look }, verb);
+
+  async function onsubmit(event) {
+    event.preventDefault();
+    for (const input of form.elements) input.removeAttribute("aria-invalid");
+    update(complaint, []);
+    go.disabled = true;
+    try {
+      const answer = await submit(read(form), closed.signal);
+      dialog.close();
+      follow(title, answer ?? {});
+    } catch (error) {
+      update(complaint, problem(located(form, error)));
+    }
+    go.disabled = false;
+  }
+
+  const footer = h("footer", {}, complaint, row(button("Cancel", () => dialog.close()), go));
+  const form = h("form", { onsubmit }, h("h2", {}, title), fields, footer);
+  const dialog = h("dialog", { "aria-label": title }, form);
+  dialog.onclose = () => {
+    closed.abort();
+    dialog.remove();
+  };
+  document.body.append(dialog);
+  dialog.showModal();
+}
+
+/** Ask before something that cannot be taken back. */
+export const confirm = (title, verb, consequence, submit) =>
+  ask(title, verb, h("p", {}, consequence), submit, "danger");
+
+let preparing = false;
+
+/** For a dialog that asks the node first: it opens once, however often it is clicked meanwhile. */
+export async function prepare(open) {
+  if (preparing) return;
+  preparing = true;
+  await attempt(open);
+  preparing = false;
+}

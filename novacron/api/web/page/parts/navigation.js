@@ -1,0 +1,55 @@
+// The sections of the page, and the bar that leads to them.
+
+import { call, user } from "./api.js";
+import { h } from "./dom.js";
+import { attempt } from "./notices.js";
+import { button, choice, note } from "./widgets.js";
+
+/** By their file in views/. `detail` is the view of one of their things. */
+export const SECTIONS = {
+  overview: { title: "Overview", detail: "node", icon: "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z" },
+  machines: { title: "Machines", detail: "machine", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
+  images: { title: "Images", icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
+  tasks: { title: "Tasks", icon: "M2 4l1 2 3-3M9 5h5M2 11l1 2 3-3M9 12h5" },
+  links: { title: "Links", icon: "M2 5h12l-3-3M14 11H2l3 3" },
+  components: { title: "Components", icon: "M1 8h3l2-5 4 10 2-5h3" },
+  boot: { title: "Boot", icon: "M2 3h5M5 8h6M9 13h5" },
+  audit: { title: "Audit log", role: "admin", icon: "M3 2h10v12H3zM6 6h4M6 10h4" },
+};
+
+const THEMES = [["", "System theme"], ["light", "Light"], ["dark", "Dark"]];
+const root = document.documentElement;
+root.dataset.theme = localStorage.theme ?? "";
+
+async function logOut() {
+  await call("DELETE", "/session");
+  location.reload();
+}
+
+export const brand = () =>
+  h("strong", { class: "brand" }, h("img", { src: "/web/icon.svg", alt: "" }), "NovaCron");
+
+export function navigation(current) {
+  const entry = ([name, { title, icon, role = user.role }]) =>
+    role === user.role &&
+    h(
+      "a",
+      { href: `#/${name}`, "aria-current": name === current && "page" },
+      h("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: icon })),
+      title,
+    );
+  const toggle = ({ target }) => (target.ariaExpanded = target.ariaExpanded !== "true");
+  const useTheme = (name) => (localStorage.theme = root.dataset.theme = name);
+  return [
+    brand(),
+    button("Menu", toggle, { class: "menu", "aria-expanded": "false" }),
+    Object.entries(SECTIONS).map(entry),
+    h(
+      "footer",
+      {},
+      note(`Logged in as ${user.role}`),
+      choice("Theme", THEMES, root.dataset.theme, useTheme),
+      button("Log out", () => attempt(logOut)),
+    ),
+  ];
+}

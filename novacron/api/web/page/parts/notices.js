@@ -1,0 +1,75 @@
+// What became of what the user asked for, in a corner of every view.
+
+import { get, path, post } from "./api.js";
+import { h, refresh, update } from "./dom.js";
+import { bytes, duration, rate } from "./format.js";
+import { action, badge, button, failure, note, row } from "./widgets.js";
+
+const SUCCESS_STAYS = 5000;
+
+export const isActive = (task) => task.state === "waiting" || task.state === "running";
+export const cancel = (task) => attempt(() => post(path`/tasks/${task.id}/cancel`));
+
+/** Opens a notice, and returns the function that fills it. Failures stay until they are closed. */
+export function notice(title) {
+  const element = h("div", { class: "card" });
+  const close = () => element.remove();
+  document.querySelector("#notices").append(element);
+  return (state, ...content) => {
+    const closer = button("×", close, { class: "plain", "aria-label": "Close" });
+    update(element, [row(h("strong", {}, title), badge(state), closer), content]);
+    if (state === "done" || state === "cancelled") setTimeout(close, SUCCESS_STAYS);
+  };
+}
+
+/** How far a task is, or how it ended. */
+export function progress(task) {
+  if (task.error) return failure(task.error);
+  if (!isActive(task)) {
+    const still = task.result.downtime_seconds;
+    return still ? `It stood still for ${duration(still)}` : "";
+  }
+  const { done, total, unit, text, per_second, seconds_left } = task.progress;
+  const parts = [
+    text,
+    unit === "bytes" && total && `${bytes(done)} of ${bytes(total)}`,
+    unit === "bytes" && per_second && rate(per_second),
+    seconds_left && `${duration(seconds_left)} left`,
+  ];
+  const bar = h("progress", { "aria-label": "Progress", ...(total && { value: done, max: total }) });
+  return [bar, note(parts.filter(Boolean).join(" · "))];
+}
+
+/** The task once it has ended. It does not use `wait`: a browser has six connections to a node. */
+export async function ended(task, see) {
+  for (let pause = 100; isActive(task); pause = Math.min(1.5 * pause, 800)) {
+    see?.(task);
+    await new Promise((resolve) => setTimeout(resolve, pause));
+    task = await get(path`/tasks/${task.id}`);
+  }
+  return task;
+}
+
+/** Show the task of an answer, if it has one, until it ends. */
+export async function follow(title, { task }) {
+  refresh();
+  if (!task) return;
+  const show = notice(title);
+  try {
+    const canceller = () => action("Cancel task", () => cancel(task));
+    const last = await ended(task, (now) => show("working", progress(now), canceller()));
+    show(last.state, progress(last));
+  } catch (error) {
+    show("unknown", error.message, note("The task may go on: see Tasks."));
+  }
+  refresh();
+}
+
+/** Make a call that needs no form, and tell what comes of it. */
+export async function attempt(work, title = "The request") {
+  try {
+    await follow(title, (await work()) ?? {});
+  } catch (error) {
+    notice(title)("failed", failure({ what: error.message, ...error }));
+  }
+}

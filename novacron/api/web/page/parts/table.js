@@ -1,0 +1,90 @@
+// Tables. A column is `{title, value(item), cell(item)}`: the value is searched, sorted by and
+// exported, and shown where there is no cell. `minor` columns give way on a phone, `long` ones wrap.
+
+import { h, redraw } from "./dom.js";
+import { csv } from "./format.js";
+import { button, empty, note, row, search } from "./widgets.js";
+
+const PAGE = 50;
+const ORDER = new Intl.Collator([], { numeric: true });
+const compare = (a, b) => (typeof a === "number" ? a - b : ORDER.compare(a ?? "", b ?? ""));
+
+const look = (column) => ["minor", "long", "end", "tight"].filter((name) => column[name]).join(" ");
+const plainHead = (column) => h("th", { class: look(column) }, column.head?.() ?? column.title);
+
+export function table(columns, items, none, head = plainHead) {
+  if (!items.length) return empty(none);
+  const line = (item) =>
+    h(
+      "tr",
+      { key: item.id ?? item.seq ?? item.name },
+      columns.map((column) => h("td", { class: look(column) }, (column.cell ?? column.value)(item))),
+    );
+  const heads = h("thead", {}, h("tr", {}, columns.map(head)));
+  return h("div", { class: "table", key: "table" }, h("table", {}, heads, h("tbody", {}, items.map(line))));
+}
+
+export function exportButton(name, columns, items) {
+  return button("Export CSV", () => {
+    const plain = columns.filter((column) => column.value);
+    const lines = items.map((item) => plain.map((column) => column.value(item)));
+    // Without the byte order mark spreadsheets guess the encoding.
+    const text = `\ufeff${csv([plain.map((column) => column.title), ...lines])}`;
+    const href = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
+    h("a", { href, download: `${name}.csv` }).click();
+    setTimeout(() => URL.revokeObjectURL(href), 60000);
+  });
+}
+
+/** A table with search, sorting and pages. Only a page is drawn, however many items there are. */
+export class Listing {
+  words = [];
+  page = 0;
+  direction = 1;
+
+  constructor(name, columns, sorted) {
+    Object.assign(this, { name, columns, sorted: sorted && columns.find((one) => one.title === sorted) });
+  }
+
+  /** The items that fit the search, in order. */
+  found(items) {
+    const found = items.filter((item) => {
+      const values = this.columns.map((column) => column.value?.(item));
+      const text = values.filter((value) => typeof value === "string").join(" ").toLowerCase();
+      return this.words.every((word) => text.includes(word));
+    });
+    const by = this.sorted?.value;
+    return by ? found.sort((a, b) => this.direction * compare(by(a), by(b))) : found;
+  }
+
+  render(items, none, tools) {
+    const found = this.found(items);
+    const last = Math.max(0, Math.ceil(found.length / PAGE) - 1);
+    const page = Math.min(this.page, last);
+    const shown = found.slice(page * PAGE, (page + 1) * PAGE);
+    const find = (text) => this.#change({ words: text.toLowerCase().split(/\s+/) });
+    return [
+      row(search(find), tools, found.length > 0 && exportButton(this.name, this.columns, found)),
+      table(this.columns, shown, items.length ? "Nothing fits the search." : none, this.#head),
+      last > 0 &&
+        row(
+          note(`${page * PAGE + 1}–${page * PAGE + shown.length} of ${found.length}`),
+          button("Previous", () => this.#change({ page: page - 1 }), { disabled: page === 0 }),
+          button("Next", () => this.#change({ page: page + 1 }), { disabled: page === last }),
+        ),
+    ];
+  }
+
+  #head = (column) => {
+    if (!column.value) return plainHead(column);
+    const direction = column === this.sorted ? this.direction : 0;
+    const sort = () => this.#change({ sorted: column, direction: -direction || 1 });
+    const order = ["descending", null, "ascending"][direction + 1];
+    return h("th", { class: look(column), "aria-sort": order }, button(column.title, sort, { class: "plain" }));
+  };
+
+  #change(changes) {
+    Object.assign(this, { page: 0 }, changes);
+    redraw();
+  }
+}

@@ -1,0 +1,78 @@
+// Small parts that many views show.
+
+import { h } from "./dom.js";
+
+const TONES = {
+  good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected"],
+  busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working"],
+  warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied"],
+  bad: ["failed", "failure", "unhealthy", "unresponsive"],
+};
+
+export function badge(state) {
+  const tone = Object.keys(TONES).find((name) => TONES[name].includes(state));
+  return h("span", { class: `badge ${tone ?? ""}` }, state);
+}
+
+export const link = (text, ...parts) =>
+  h("a", { href: `#/${parts.map(encodeURIComponent).join("/")}` }, text);
+
+export const button = (text, onclick, attributes) =>
+  h("button", { type: "button", key: text, onclick, ...attributes }, text);
+
+/** A button that changes something. Viewers do not see it. */
+export const action = (text, onclick, look = "") =>
+  button(text, onclick, { class: `changes ${look}` });
+
+export const row = (...children) => h("div", { class: "row" }, children);
+export const note = (text) => text && h("small", {}, text);
+export const heading = (title, ...more) => h("header", {}, h("h1", {}, title), row(more));
+export const grid = (...cards) => h("div", { class: "grid" }, cards);
+export const empty = (...text) => h("p", { class: "empty" }, text);
+export const warning = (...text) => h("p", { class: "banner warn" }, text);
+
+export const card = (title, ...children) =>
+  h("section", { class: "card", key: title }, h("h2", {}, title), children);
+
+/** Names and their values; empty values are left out. */
+export function facts(values) {
+  const given = Object.entries(values).filter(([, value]) => value || value === 0);
+  return h("dl", {}, given.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+}
+
+export function share(used, limit, format = String) {
+  if (!limit) return "–";
+  const text = `${format(used)} of ${format(limit)}`;
+  const look = used > 0.9 * limit && "warn";
+  return [text, h("progress", { value: used, max: limit, class: look, "aria-label": text })];
+}
+
+/** A failure as tasks and components tell it. */
+export const failure = ({ what, why, remedy, key }) => [
+  why ? `${what}: ${why}` : what,
+  note(remedy),
+  note(key && `Configuration key: ${key}`),
+];
+
+export const problem = (error, more) =>
+  h("p", { class: "banner bad", role: "alert" }, failure({ what: error.message, ...error }), note(more));
+
+/** `choices` are pairs of value and text. */
+export const options = (choices, chosen) =>
+  choices.map(([value, text]) => h("option", { value, key: value, selected: value === chosen }, text));
+
+export const choice = (label, choices, chosen, choose) =>
+  h(
+    "select",
+    { "aria-label": label, key: label, onchange: (event) => choose(event.target.value) },
+    options(choices, chosen),
+  );
+
+export const search = (find) =>
+  h("input", {
+    type: "search",
+    placeholder: "Search",
+    "aria-label": "Search",
+    maxlength: 200,
+    oninput: (event) => find(event.target.value),
+  });

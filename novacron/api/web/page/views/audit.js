@@ -1,0 +1,58 @@
+// Who did what on this node. The node searches: the log may be larger than a browser can hold.
+
+import { get } from "../parts/api.js";
+import { refresh } from "../parts/dom.js";
+import { moment } from "../parts/format.js";
+import { exportButton, table } from "../parts/table.js";
+import { badge, button, heading, note, row, search, warning } from "../parts/widgets.js";
+
+const COLUMNS = [
+  { title: "No.", minor: true, value: (record) => record.seq },
+  { title: "Time", value: (record) => record.time, cell: (record) => moment(Date.parse(record.time) / 1000) },
+  { title: "Action", value: (record) => record.action },
+  { title: "Outcome", value: (record) => record.outcome, cell: (record) => badge(record.outcome) },
+  {
+    title: "Target",
+    long: true,
+    value: (record) => record.target,
+    cell: (record) => [record.target, note(record.details.why)],
+  },
+  { title: "By", long: true, value: (record) => record.actor, cell: (record) => [record.actor, note(record.source)] },
+];
+
+const EXPORTED = [
+  ...COLUMNS,
+  { title: "From", value: (record) => record.source },
+  { title: "Details", value: (record) => JSON.stringify(record.details) },
+];
+
+export default () => {
+  let words = "";
+  /** Where each page after the first began. */
+  let trail = [];
+
+  function turn(pages, text = words) {
+    [trail, words] = [pages, text];
+    refresh();
+  }
+
+  return {
+    title: "Audit log",
+    every: 15000,
+    async load() {
+      const pages = trail;
+      const query = { search: words, limit: 50, ...(pages.length && { before: pages.at(-1) }) };
+      return { pages, ...(await get(`/audit?${new URLSearchParams(query)}`)) };
+    },
+    render: ({ pages, records, next, damaged }) => [
+      heading("Audit log"),
+      damaged > 0 && warning(`Damaged records are left out (${damaged}). Run \`novacron audit verify\`.`),
+      row(search((text) => turn([], text)), exportButton("audit", EXPORTED, records)),
+      table(COLUMNS, records, next ? "Nothing fits so far. Older searches on." : "Nothing fits the search."),
+      row(
+        button("Newer", () => turn(pages.slice(0, -1)), { disabled: !pages.length }),
+        button("Older", () => turn([...pages, next]), { disabled: !next }),
+      ),
+    ],
+  };
+};

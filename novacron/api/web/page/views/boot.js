@@ -1,0 +1,69 @@
+// A boot of this node as a waterfall.
+
+import { get, path } from "../parts/api.js";
+import { h } from "../parts/dom.js";
+import { duration, moment } from "../parts/format.js";
+import { badge, card, choice, heading, note, problem, row, warning } from "../parts/widgets.js";
+
+const LEGEND = { "line-0": "working", "line-1": "on the critical path", idle: "waiting", bad: "failed" };
+
+function waterfall(report) {
+  const spans = [...report.prelude, ...report.phases];
+  const total = Math.max(report.seconds, ...spans.map((span) => span.end));
+  const place = (seconds) => (100 * Math.min(seconds ?? total, total)) / total;
+  const bar = (look, { start, end }) =>
+    h("i", {
+      class: look,
+      title: `From ${duration(start)} to ${duration(end)}`,
+      style: `left: ${place(start)}%; width: ${place(end) - place(start)}%`,
+    });
+  const line = (name, { start, end }, ...bars) => [
+    h("span", {}, name),
+    h("div", {}, bars),
+    note(duration(end && end - start)),
+  ];
+
+  function component({ name, attempts, phase_started, started }) {
+    const good = report.critical_path.includes(name) ? "line-1" : "line-0";
+    return line(
+      name,
+      { start: started, end: attempts.at(-1).end },
+      bar("idle", { start: phase_started, end: started }),
+      attempts.map((attempt) => bar(attempt.error ? "bad" : good, attempt)),
+    );
+  }
+
+  const entered = report.components.filter((one) => one.attempts.length).sort((a, b) => a.started - b.started);
+  return h(
+    "div",
+    { class: "waterfall" },
+    report.prelude.map((step) => line(step.name, step, bar("line-1", step))),
+    report.phases.map((phase) => [
+      line(h("strong", {}, phase.name), phase, bar("phase", phase)),
+      entered.filter((one) => one.phase === phase.name).map(component),
+    ]),
+    h("p", { class: "times" }, [0, total / 2, total].map((seconds) => note(duration(seconds)))),
+  );
+}
+
+export default (id) => ({
+  title: "Boot",
+  every: 60000,
+  load: () => Promise.all([get(id ? path`/boot/reports/${id}` : "/boot"), get("/boot/reports")]),
+  render([report, { reports }]) {
+    const boots = reports.map((one) => [one.boot_id, `${moment(one.started)} (${duration(one.seconds)})`]);
+    return [
+      heading(
+        ["Boot", badge(report.state)],
+        choice("Boot", boots, report.boot_id, (other) => (location.hash = `/boot/${other}`)),
+      ),
+      report.failure && problem(report.failure),
+      report.degraded.map(({ name, why }) => warning(`${name} was degraded: ${why}`)),
+      card(
+        `${report.failure ? "Failed" : "Ready"} after ${duration(report.seconds)}`,
+        waterfall(report),
+        row(Object.entries(LEGEND).map(([look, text]) => h("span", { class: `badge ${look}` }, text))),
+      ),
+    ];
+  },
+});

@@ -1,0 +1,31 @@
+// The parts of this node, and why one does not serve in full.
+
+import { get } from "../parts/api.js";
+import { duration } from "../parts/format.js";
+import { table } from "../parts/table.js";
+import { badge, failure, heading, note, warning } from "../parts/widgets.js";
+
+const well = (part) => part.state === "ready" && part.health.state === "healthy";
+
+const COLUMNS = [
+  { title: "Component", value: (part) => part.name },
+  { title: "State", cell: (part) => badge(part.state === "ready" ? part.health.state : part.state) },
+  {
+    title: "Why",
+    long: true,
+    cell: (part) => (part.failure && !well(part) ? failure(part.failure) : part.health.message),
+  },
+  { title: "Phase", minor: true, value: (part) => part.phase },
+  { title: "Needs", minor: true, long: true, cell: (part) => note(part.requires.join(", ")) },
+  { title: "Started in", minor: true, cell: (part) => duration(part.start_seconds) },
+];
+
+export default () => ({
+  title: "Components",
+  load: () => Promise.all([get("/components"), get("/status")]),
+  render: ([{ components }, status]) => [
+    heading(["Components", badge(status.state)]),
+    status.warnings.map((text) => warning(text)),
+    table(COLUMNS, components.toSorted((a, b) => well(a) - well(b))),
+  ],
+});

@@ -1,0 +1,65 @@
+// What machines start from. A node that is to run a machine fetches its images from here.
+
+import { call, get, path, post, upload } from "../parts/api.js";
+import { h, update } from "../parts/dom.js";
+import { bytes, moment } from "../parts/format.js";
+import { ask, confirm, field, nameField, prepare, select } from "../parts/forms.js";
+import { create } from "../parts/machine-forms.js";
+import { Listing } from "../parts/table.js";
+import { action, heading, share } from "../parts/widgets.js";
+
+const KINDS = { disk: "Disk", iso: "Installation medium", boot: "Kernel or initial file system" };
+
+const described = () => [
+  nameField("", false),
+  select("Kind", "kind", [["", "Tell by its content"], ...Object.entries(KINDS)]),
+  field("SHA-256", "sha256", { placeholder: "Optional", hint: "A file with another hash is refused" }),
+];
+
+function send() {
+  const bar = h("div", {});
+  const fields = [field("File", "file", { type: "file", required: true }), described(), bar];
+  ask("Upload image", "Upload", fields, ({ file, ...wanted }, signal) => {
+    const query = new URLSearchParams({ ...wanted, file: file.name, size: file.size });
+    const show = ({ loaded }) => update(bar, share(loaded, file.size, bytes));
+    return upload(`/images/upload?${query}`, file, show, signal).finally(() => update(bar, []));
+  });
+}
+
+function download() {
+  const url = field("URL", "url", { type: "url", required: true, hint: "The node fetches it, not your browser" });
+  ask("Import image", "Import", [url, described()], (wanted) => post("/images", wanted));
+}
+
+const remove = (image) =>
+  confirm(`Delete ${image.name}`, "Delete", "The image is removed from this node.", () =>
+    call("DELETE", path`/images/${image.id}`),
+  );
+
+const COLUMNS = [
+  { title: "Name", value: (image) => image.name },
+  { title: "Kind", minor: true, value: (image) => image.kind },
+  { title: "Size", value: (image) => image.file_bytes, cell: (image) => bytes(image.file_bytes) },
+  { title: "Machines", minor: true, value: (image) => image.used_by.length },
+  { title: "Source", minor: true, long: true, value: (image) => image.source },
+  { title: "Added", minor: true, value: (image) => image.created_at, cell: (image) => moment(image.created_at) },
+  {
+    end: true,
+    cell: (image) => [
+      image.kind !== "boot" && action("Create machine", () => prepare(() => create(image))),
+      action("Delete", () => remove(image)),
+    ],
+  },
+];
+
+export default () => {
+  const listing = new Listing("images", COLUMNS, "Name");
+  return {
+    title: "Images",
+    load: () => get("/images"),
+    render: ({ images }) => [
+      heading("Images", action("Import from URL", download), action("Upload image", send, "primary")),
+      listing.render(images, "No images yet. Upload a cloud image or an installation medium."),
+    ],
+  };
+};

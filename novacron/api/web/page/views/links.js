@@ -1,0 +1,48 @@
+// The ways from this node to others: what each carries, and what it is expected to.
+
+import { get } from "../parts/api.js";
+import { moment, rate } from "../parts/format.js";
+import { graph } from "../parts/graph.js";
+import { table } from "../parts/table.js";
+import { badge, card, empty, facts, heading, note } from "../parts/widgets.js";
+
+const FLOWS = [
+  { title: "Sending", cell: (flow) => `${flow.kind} ${flow.name}` },
+  { title: "Rate", cell: (flow) => rate(flow.rate_bps) },
+  { title: "Held to", minor: true, cell: (flow) => rate(flow.held_bps || null) },
+  { title: "Deadline", minor: true, cell: (flow) => moment(flow.deadline_at) },
+];
+
+function history(all) {
+  // Samples are of the seconds under load, which may be days apart: the last five minutes of them.
+  const end = all.at(-1).at;
+  const samples = all.filter((sample) => sample.at > end - 300);
+  const span = { samples, start: Math.min(samples[0].at, end - 10), end, step_seconds: 2 };
+  return graph(span, { rate_bps: "Measured" }, rate, ["low_bps", "high_bps"]);
+}
+
+const shown = ({ band, ...link }) =>
+  card(
+    `To ${link.name}`,
+    facts({
+      State: badge(link.state),
+      Now: rate(link.rate_bps),
+      "Next 30 s under load": band && [
+        rate(band.median_bps),
+        note(`Between ${rate(band.low_bps)} and ${rate(band.high_bps)} four times out of five`),
+      ],
+      Prediction: [link.expert ?? "none", note(link.why)],
+    }),
+    link.history.length > 0 && history(link.history),
+    link.flows.length > 0 && table(FLOWS, link.flows),
+  );
+
+export default () => ({
+  title: "Links",
+  every: 1000,
+  load: () => get("/links?history=300"),
+  render: ({ links }) => [
+    heading("Links"),
+    links.length ? links.map(shown) : empty("No links yet. One opens when this node sends a machine or a file."),
+  ],
+});

@@ -1,0 +1,90 @@
+// The machines of all nodes.
+
+import { call, get, post } from "../parts/api.js";
+import { h, redraw, refresh } from "../parts/dom.js";
+import { bytes, duration } from "../parts/format.js";
+import { ask, confirm, prepare } from "../parts/forms.js";
+import { create, force, of, power } from "../parts/machine-forms.js";
+import { ended, notice } from "../parts/notices.js";
+import { Listing } from "../parts/table.js";
+import { action, badge, heading, link, note, share, warning } from "../parts/widgets.js";
+
+const NEXT = { stopped: "Start", running: "Stop", paused: "Resume" };
+
+const COLUMNS = [
+  { title: "Name", value: (vm) => vm.name, cell: (vm) => link(vm.name, "machines", vm.id) },
+  { title: "State", value: (vm) => vm.state, cell: (vm) => badge(vm.state) },
+  { title: "Node", value: (vm) => vm.node },
+  { title: "Processors", minor: true, value: (vm) => vm.cpus },
+  { title: "Memory", minor: true, value: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) },
+  { title: "Image", minor: true, value: (vm) => vm.image },
+  { title: "Addresses", minor: true, value: (vm) => vm.addresses.join(" ") },
+  { title: "Up for", minor: true, value: (vm) => vm.uptime_seconds, cell: (vm) => duration(vm.uptime_seconds) },
+  { minor: true, end: true, cell: (vm) => NEXT[vm.state] && power(vm, NEXT[vm.state]) },
+];
+
+/** Start a task for each of `vms`, then wait for all: one notice counts them, and names what failed. */
+async function forEach(title, vms, begin) {
+  const show = notice(title);
+  const failures = [];
+  const fail = (vm) => (error) => void failures.push(`${vm.name}: ${error.message}`);
+  const begun = [];
+  show("working");
+  for (const vm of vms) begun.push(await begin(vm).catch(fail(vm)));
+  for (const [n, vm] of vms.entries()) {
+    show("working", share(n, vms.length));
+    const task = begun[n] && (await ended(begun[n].task).catch(fail(vm)));
+    if (task && task.state !== "done") failures.push(`${vm.name}: ${task.error?.what ?? task.state}`);
+  }
+  show(failures.length ? "failed" : "done", failures.map(note));
+  refresh();
+}
+
+function actionsFor(vms) {
+  const title = (verb) => `${verb} ${vms.length > 1 ? `${vms.length} machines` : vms[0].name}`;
+  const each = (verb, unless, begin) => (body) =>
+    void forEach(title(verb), vms.filter((vm) => vm.state !== unless), (vm) => begin(of(vm), body));
+  const start = each("Start", "running", (vm) => post(`${vm}/start`));
+  const stop = each("Stop", "stopped", (vm, body) => post(`${vm}/stop`, body));
+  const remove = each("Delete", "deleting", (vm) => call("DELETE", vm));
+  const loss = `Disks and snapshots are lost for good: ${vms.map((vm) => vm.name).join(", ")}.`;
+  return [
+    h("span", {}, `${vms.length} selected`),
+    action("Start", start),
+    action("Stop", () => ask(title("Stop"), "Stop", force(), stop)),
+    action("Delete", () => confirm(title("Delete"), "Delete", loss, remove)),
+  ];
+}
+
+export default () => {
+  const selected = new Set();
+  let found = [];
+
+  function box(label, vms) {
+    function onchange({ target }) {
+      for (const { id } of vms) selected[target.checked ? "add" : "delete"](id);
+      redraw();
+    }
+    const checked = vms.every((vm) => selected.has(vm.id));
+    return h("input", { type: "checkbox", class: "changes", "aria-label": label, checked, onchange });
+  }
+
+  const boxes = { tight: true, head: () => box("Select all", found), cell: (vm) => box(`Select ${vm.name}`, [vm]) };
+  const listing = new Listing("machines", [boxes, ...COLUMNS], "Name");
+  return {
+    title: "Machines",
+    load: () => get("/cluster/vms"),
+    render({ vms, elsewhere, nodes }) {
+      const all = [...vms, ...elsewhere];
+      found = listing.found(all);
+      // Nothing is done to a machine that the search hides.
+      const chosen = found.filter((vm) => selected.has(vm.id));
+      const none = ["No machines yet. Add an ", link("image", "images"), ", then create a machine from it."];
+      return [
+        heading("Machines", action("Create machine", () => prepare(create), "primary")),
+        nodes.map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
+        listing.render(all, none, chosen.length > 0 && actionsFor(chosen)),
+      ];
+    },
+  };
+};

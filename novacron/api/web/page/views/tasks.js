@@ -1,0 +1,36 @@
+// What all nodes are doing, and did last.
+
+import { get } from "../parts/api.js";
+import { duration, moment } from "../parts/format.js";
+import { cancel, isActive, progress } from "../parts/notices.js";
+import { Listing } from "../parts/table.js";
+import { action, badge, heading } from "../parts/widgets.js";
+
+const took = (task) => task.finished_at && task.finished_at - task.created_at;
+
+const COLUMNS = [
+  { title: "Task", value: (task) => task.kind },
+  { title: "Of", value: (task) => task.subject },
+  { title: "State", value: (task) => task.state, cell: (task) => badge(task.state) },
+  { title: "Progress", long: true, cell: progress },
+  { title: "Node", minor: true, value: (task) => task.node },
+  { title: "Asked for", minor: true, value: (task) => task.created_at, cell: (task) => moment(task.created_at) },
+  { title: "Took", minor: true, value: took, cell: (task) => duration(took(task)) },
+  { end: true, cell: (task) => isActive(task) && action("Cancel", () => cancel(task)) },
+];
+
+export default () => {
+  const listing = new Listing("tasks", COLUMNS);
+  let own;
+  return {
+    title: "Tasks",
+    async load() {
+      own ??= (await get("/nodes")).nodes[0].name;
+      const { tasks, elsewhere } = await get("/cluster/tasks");
+      const all = [...tasks.map((task) => ({ ...task, node: own })), ...elsewhere];
+      this.every = all.some(isActive) ? 1000 : null;
+      return all.sort((a, b) => isActive(b) - isActive(a) || b.created_at - a.created_at);
+    },
+    render: (tasks) => [heading("Tasks"), listing.render(tasks, "No tasks yet.")],
+  };
+};

@@ -1,0 +1,95 @@
+"""What the host and its machines used in the last hour and day, as means over fixed steps. Pure."""
+
+from __future__ import annotations
+
+import math
+from array import array
+
+import msgpack  # type: ignore[import-untyped]
+
+from novacron.component import JsonObject
+
+HOST = "host"
+"""The subject that is no machine."""
+FIGURES = ("cpu_percent", "memory_bytes", "read_bps", "written_bps", "received_bps", "sent_bps")
+SPANS = {"hour": (30, 120), "day": (300, 288)}
+"""Seconds of a step, and how many there are: 10 KB a machine."""
+
+_GAP = array("f", [math.nan])
+
+
+class _Series:
+    """Means, the newest last."""
+
+    __slots__ = ("last", "means", "samples")
+
+    def __init__(self, means: array[float], last: int = 0, samples: int = 0) -> None:
+        self.means = means
+        self.last = last
+        """Number of the newest step since the epoch."""
+        self.samples = samples
+        """In that step."""
+
+    def add(self, step: int, value: float) -> None:
+        if step != self.last:
+            self.means, self.last, self.samples = self.until(step), step, 0
+        before = self.means[-1] if self.samples else 0.0
+        self.samples += 1
+        self.means[-1] = before + (value - before) / self.samples
+
+    def until(self, step: int) -> array[float]:
+        shift = min(abs(step - self.last), len(self.means))
+        if step < self.last:  # The clock was set back.
+            return _GAP * shift + self.means[:-shift]
+        return self.means[shift:] + _GAP * shift
+
+
+class History:
+    """Times are seconds since the epoch; a subject is a machine's id or :data:`HOST`."""
+
+    def __init__(self) -> None:
+        self._series: dict[tuple[str, str, str], _Series] = {}
+
+    def add(self, subject: str, figure: str, value: float, now: float) -> None:
+        for span, (seconds, steps) in SPANS.items():
+            series = self._series.setdefault((subject, figure, span), _Series(_GAP * steps))
+            series.add(int(now // seconds), value)
+
+    def view(self, subject: str, span: str, now: float) -> JsonObject:
+        seconds, steps = SPANS[span]
+        last = int(now // seconds)
+        never = _Series(_GAP * steps)
+        columns = [self._series.get((subject, name, span), never).until(last) for name in FIGURES]
+        samples = []
+        for step, row in enumerate(zip(*columns, strict=True), last - steps + 1):
+            if not all(map(math.isnan, row)):
+                means = (None if math.isnan(mean) else round(mean, 1) for mean in row)
+                samples.append({"at": step * seconds, **dict(zip(FIGURES, means, strict=True))})
+        return {
+            "start": (last - steps + 1) * seconds,
+            "end": last * seconds,
+            "step_seconds": seconds,
+            "samples": samples,
+        }
+
+    def expire(self, now: float) -> None:
+        """Forget the subjects of which nothing would be shown."""
+        for key, series in list(self._series.items()):
+            seconds, steps = SPANS[key[2]]
+            if now // seconds - series.last >= steps:
+                del self._series[key]
+
+    def dump(self) -> bytes:
+        rows = [(*key, s.means.tobytes(), s.last, s.samples) for key, s in self._series.items()]
+        return bytes(msgpack.packb(rows))
+
+    def load(self, dumped: bytes) -> None:
+        """Raises ValueError: it is not what :meth:`dump` gives."""
+        try:
+            for subject, figure, span, packed, last, samples in msgpack.unpackb(dumped):
+                means = array("f", packed)
+                if len(means) != SPANS[span][1] or samples < 0 or any(map(math.isinf, means)):
+                    raise ValueError("a series is damaged")
+                self._series[subject, figure, span] = _Series(means, int(last), int(samples))
+        except (TypeError, KeyError) as exc:
+            raise ValueError("it has another layout") from exc
