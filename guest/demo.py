@@ -114,7 +114,9 @@ All of it runs until Ctrl-C. In another terminal:
   novacron vm exec demo -- uname -a
   novacron vm snapshot demo first     # then: novacron vm restore demo first
   novacron vm list
-  novacron vm --help""")
+  novacron vm --help
+
+Or in a browser: {node.page} with the token in {node.data}/secrets/admin.token""")
 
 
 def _free_port() -> int:

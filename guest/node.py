@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import subprocess
@@ -53,6 +54,11 @@ class Node:
                 text = self.log.read_text(errors="replace")[-3000:]
                 raise GuestError(f"The node did not start:\n{text}")
             time.sleep(0.02)
+
+    @property
+    def page(self) -> str:
+        """The address of its web page."""
+        return f"http://{json.loads(self._ready.read_text())['addresses']['rest']}/"
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Its exit status. SIGKILL is what a crash looks like."""

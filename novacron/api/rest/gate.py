@@ -137,6 +137,8 @@ class Gate:
         try:
             call.principal = await self._authenticate(call)
         except UnauthenticatedError as exc:
+            if call.by_cookie:
+                self._sessions.end(call.scope)
             # Before the caller is told to slow down: what it tried it has tried, and the log has a
             # budget of its own for callers that go on.
             await self._record_denial(call, "api.call", exc.code, exc.why)

@@ -40,6 +40,9 @@ class Sessions:
         """The header Authorization that the request's cookie stands for, if any."""
         return self._open.get(self._key(scope))
 
+    def end(self, scope: Scope) -> None:
+        self._open.pop(self._key(scope), None)
+
     async def tell(self, scope: Scope, send: Send) -> None:
         """Say whether the browser is logged in. Finding out by a call would be a denial on record."""
         await respond_json(send, 200, {"open": self.authorization(scope) is not None})
@@ -56,7 +59,7 @@ class Sessions:
             raise UnauthenticatedError(
                 "a login needs a token", remedy="send Authorization: Bearer TOKEN"
             )
-        self._open.pop(self._key(scope), None)
+        self.end(scope)
         await self._audit.append(
             action="session.open" if token else "session.close",
             actor=str(scope["state"]["caller"]),

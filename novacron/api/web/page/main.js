@@ -72,8 +72,10 @@ function focusSearch(event) {
 }
 
 try {
-  if (!(await get("/session")).open) await (await import("./views/login.js")).logIn(main);
-  Object.assign(user, await get("/whoami"));
+  // The token behind an open session may have been revoked.
+  const known = (await get("/session")).open && (await get("/whoami").catch(() => null));
+  if (!known) await (await import("./views/login.js")).logIn(main);
+  Object.assign(user, known || (await get("/whoami")));
   document.body.dataset.role = user.role;
   addEventListener("hashchange", open);
   addEventListener("redraw", () => current.loaded && draw());

@@ -53,31 +53,25 @@ class Console extends HTMLElement {
 }
 
 /**
- * The document as xterm is to see it. xterm makes style elements and attributes, which the page's policy
- * blocks; the same styles are allowed through the object model. The sheets are collected in `sheets`.
+ * Stands in for document.createElement while a terminal is open. xterm makes style elements and attributes,
+ * which the page's policy blocks; the same styles are allowed through the object model.
  */
-function styledByScript(sheets) {
-  function createElement(tag) {
-    const element = document.createElement(tag === "style" ? "template" : tag);
-    if (tag === "style") {
-      const sheet = new CSSStyleSheet();
-      sheets.push(sheet);
-      document.adoptedStyleSheets.push(sheet);
-      Object.defineProperty(element, "textContent", { set: (text) => sheet.replaceSync(text) });
-    }
-    element.setAttribute = (name, value) => {
-      if (name === "style") element.style.cssText = value;
-      else Element.prototype.setAttribute.call(element, name, value);
-    };
-    return element;
+function createStyledByScript(tag) {
+  const element = Document.prototype.createElement.call(document, tag === "style" ? "template" : tag);
+  if (tag === "style") {
+    const sheet = new CSSStyleSheet();
+    document.adoptedStyleSheets.push(sheet);
+    Object.defineProperty(element, "textContent", { set: (text) => sheet.replaceSync(text) });
   }
-  const own = (name) => (typeof document[name] === "function" ? document[name].bind(document) : document[name]);
-  return new Proxy(document, { get: (_, name) => (name === "createElement" ? createElement : own(name)) });
+  element.setAttribute = (name, value) => {
+    if (name === "style") element.style.cssText = value;
+    else Element.prototype.setAttribute.call(element, name, value);
+  };
+  return element;
 }
 
 class SerialConsole extends Console {
   stream = "console";
-  sheets = [];
 
   async load() {
     const style = h("link", { rel: "stylesheet", href: "/web/vendor/xterm/css/xterm.css" });
@@ -89,8 +83,8 @@ class SerialConsole extends Console {
   }
 
   open() {
+    document.createElement = createStyledByScript;
     const terminal = new this.xterm.Terminal({
-      documentOverride: styledByScript(this.sheets),
       fontFamily: "ui-monospace, Menlo, Consolas, monospace",
       fontSize: 14,
       scrollback: 5000,
@@ -123,7 +117,8 @@ class SerialConsole extends Console {
   dispose() {
     this.resizes?.disconnect();
     this.terminal?.dispose();
-    document.adoptedStyleSheets = document.adoptedStyleSheets.filter((one) => !this.sheets.includes(one));
+    document.adoptedStyleSheets = [];
+    delete document.createElement;
   }
 }
 
