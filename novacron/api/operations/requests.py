@@ -115,6 +115,10 @@ class RotationRequest(OfToken):
     )
 
 
+class ListLinks(Request):
+    history: int = Field(120, ge=0, le=300, description="How many of each link's last samples.")
+
+
 class ListTransfers(Request):
     """Transfers of this node."""
 
@@ -164,6 +168,12 @@ class TransferRequest(Request):
         description="Its share of a link beside others, by dwcp.acp.weights: 16, 4 or 1 unless set.",
     )
     limit_bps: int = Field(0, ge=0, lt=2**63, description="Bytes a second at most; 0 for no limit.")
+    floor_bps: int = Field(
+        0,
+        ge=0,
+        lt=2**53,
+        description="Bytes a second that others on its link leave to it. With direction send only.",
+    )
     codec: str = Field(
         "",
         pattern=r"^(|auto|off|lz4|zstd(:-?[0-9]{1,2})?)$",
@@ -212,4 +222,30 @@ class JoinRequest(Request):
         min_length=1,
         max_length=16384,
         description="A certificate request (PKCS #10, PEM) with the URI name urn:novacron:node:<id>, signed by the node's ECDSA key.",
+    )
+
+
+class OfModel(Request):
+    """One model."""
+
+    model: str = Field(pattern="^(bandwidth|lifetimes)$", description="Its name.")
+
+
+class OfModelVersion(OfModel):
+    """A version of a model."""
+
+    version: str | None = Field(None, max_length=64, description="A number, or shipped.")
+
+
+class TrainModel(OfModel):
+    """What to learn from."""
+
+    traces: str | None = Field(
+        None,
+        max_length=4096,
+        description="File or directory of bandwidth traces on the node; null: what the node has seen.",
+    )
+    seed: int = Field(0, ge=0, lt=2**32, description="Of the random numbers.")
+    promote: bool = Field(
+        False, description="Use it if it beats the version in use and the simple rules."
     )
