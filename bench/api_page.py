@@ -19,13 +19,7 @@ new MutationObserver(() => document.querySelector('.view') &&
 """
 _BYTES = "performance.getEntries().reduce((sum, entry) => sum + (entry.transferSize ?? 0), 0)"
 
-_MANY = """{
-    const vms = Array.from({length: %d}, (_, n) => ({
-        id: `id-${n}`, name: `web-${n}`, state: n %% 7 ? 'running' : 'stopped', node: `node-${n %% 20}`,
-        cpus: 2, memory_bytes: 2 ** 31, image: 'debian-12', addresses: [], uptime_seconds: 60 * n,
-    }));
-    const answer = JSON.stringify({vms, elsewhere: [], nodes: []}), real = fetch;
-    fetch = async (url, more) => url.endsWith('/cluster/vms') ? new Response(answer) : real(url, more);
+_OPEN_MACHINES = """{
     window.askedAt = performance.now();
     window.shownAt = null;
     document.querySelector('.view').remove();
@@ -35,7 +29,13 @@ _MANY = """{
 
 def show_many(browser: Browser, machines: int) -> None:
     """Open the list of machines. They are made up in the browser: this is about drawing them."""
-    browser.run(_MANY % machines)
+    alike = {"node": "node-a", "cpus": 2, "memory_bytes": 2**31, "image": "debian", "addresses": []}
+    vms = [
+        {"id": f"id-{n}", "name": f"web-{n}", "state": "running" if n % 7 else "stopped", **alike}
+        for n in range(machines)
+    ]
+    browser.pretend("/cluster/vms", {"vms": vms, "elsewhere": [], "nodes": []})
+    browser.run(_OPEN_MACHINES)
     browser.see(f"of {machines}")
 
 
@@ -47,14 +47,14 @@ def measure_page(runs: int = 7) -> Figures:
         Boot(Path(name, "data")) as node,
         chromium(Path(name, "browser")) as browser,
     ):
-        address = node.address("rest")
-        browser.log_in(address, (node.data_dir / "secrets/admin.token").read_text().strip())
+        url = f"http://{node.address('rest')}/"
+        browser.log_in(url, (node.data_dir / "secrets/admin.token").read_text().strip())
         browser.ask("Page.addScriptToEvaluateOnNewDocument", source=_STOPWATCH)
         for _ in range(runs):
             browser.open("about:blank")
             browser.wait("!window.shownAt")
             browser.ask("Network.clearBrowserCache")
-            browser.open(f"http://{address}/")
+            browser.open(url)
             seconds.append(browser.wait("window.shownAt") / 1000)
             sizes.append(browser.run(_BYTES))
             show_many(browser, 1000)

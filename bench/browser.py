@@ -138,8 +138,15 @@ class Browser:
         self.ask("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
         self.ask("Input.dispatchKeyEvent", type="keyUp", **event)
 
-    def log_in(self, address: str, token: str) -> None:
-        self.open(f"http://{address}/")
+    def pretend(self, path: str, answer: object) -> None:
+        """Have the page get *answer* from *path*, for what would take too long to bring about."""
+        self.run(f"""{{
+            const real = fetch, answer = {json.dumps(json.dumps(answer))};
+            fetch = async (url, more) => url.includes({path!r}) ? new Response(answer) : real(url, more);
+        }}""")
+
+    def log_in(self, url: str, token: str) -> None:
+        self.open(url)
         self.fill("Token", token)
         self.press("Enter")
         self.see("Nodes up")

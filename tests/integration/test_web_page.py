@@ -13,6 +13,7 @@ from bench.api_page import show_many
 from bench.browser import Browser, chromium
 from bench.processes import free_port
 from guest.build import APPEND, READY, build
+from novacron.api.operations.answers import PredictedLink
 from novacron.data_directory import DataDirectory
 from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, Pair, sparse_image
@@ -39,7 +40,7 @@ def hosts(stopped: Pair) -> Iterator[Pair]:
 
 def log_in(browser: Browser, node: LocalNode) -> str:
     token = (node.data / "secrets/admin.token").read_text().strip()
-    browser.log_in(f"127.0.0.1:{node.ports['api']}", f" {token} ")
+    browser.log_in(f"http://127.0.0.1:{node.ports['api']}/", f" {token} ")
     return token
 
 
@@ -115,6 +116,7 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.press("]", control=True)
     assert browser.run("document.activeElement.innerText") == "Full screen"
 
+    browser.run("window.socketBefore = document.querySelector('serial-console').socket")
     browser.click("Move")
     browser.see("Stands still for")
     look(browser, "move")
@@ -124,14 +126,19 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.see("web running on node-b")
     assert [vm["name"] for vm in two.ask("vms")["vms"]] == ["web"]
 
+    browser.wait("""{
+        const {socket} = document.querySelector('serial-console');
+        socket !== socketBefore && socket.readyState === WebSocket.OPEN
+    }""")
+    browser.run("document.querySelector('serial-console textarea').focus()")
+    type_in_console(browser, "echo still $kept", "still 42")
+
     browser.click("Screen")
     browser.wait("""{
         const canvas = document.querySelector('guest-screen canvas');
         canvas.getContext('2d').getImageData(0, 0, 300, 100).data.some((v, n) => n % 4 < 3 && v)
     }""")
     look(browser, "screen")
-    browser.click("Console")
-    type_in_console(browser, "echo still $kept", "still 42")
 
     browser.click("Stop")
     submit(browser, "Stop", {"At once": True})
@@ -176,9 +183,14 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     done(browser, "Delete shop")
     browser.see("No machines yet")
     assert not two.ask("vms")["vms"]
-    visit(browser, "Links")
-    browser.see("To node-b")
-    look(browser, "links")
+
+
+def busy_link() -> PredictedLink:
+    band = {"low_bps": 7 << 20, "high_bps": 12 << 20}
+    history = [{"at": at, "rate_bps": (9 + at % 3) << 20, **band} for at in range(31)]
+    link = {"peer": "b", "name": "node-b", "state": "full", "rate_bps": 9 << 20, "measured_at": 30}
+    prediction = {"band": band | {"median_bps": 10 << 20}, "expert": "mean", "why": ""}
+    return PredictedLink(**link, **prediction, history=history, flows=[])
 
 
 def test_an_operator_looks_around_a_degraded_node(
@@ -201,6 +213,13 @@ def test_an_operator_looks_around_a_degraded_node(
     visit(browser, "Boot")
     browser.see("security", ".waterfall")
     look(browser, "boot")
+
+    visit(browser, "Links")
+    browser.see("No links yet")
+    browser.pretend("/links", {"links": [busy_link().model_dump()]})
+    browser.see("Measured 9 MiB/s Predicted 7 MiB/s to 12 MiB/s")
+    assert browser.run("document.querySelector('path.band').getBBox().width") == 100
+    look(browser, "links")
 
     # By keys alone: from the top of the view to its first button, and through the dialog.
     visit(browser, "Overview")
@@ -225,12 +244,19 @@ def test_an_operator_looks_around_a_degraded_node(
     wait_until(lambda: exported.exists() and exported.stat().st_size)
     assert ',"\'=1+1 <img src=x> ""it\'s"" &amp;",' in exported.read_text()
 
+    # Refused long before the browser has sent it all.
+    browser.click("Upload image")
+    large = sparse_image(tmp_path / "large.img", 1 << 30)
+    submit(browser, "Upload", {"File": large, "Name": MARKUP})
+    browser.see("Name: ", "dialog [role=alert]")
+    browser.press("Escape")
+
     visit(browser, "Audit log")
     look(browser, "audit")
     browser.press("/")
     browser.type("Cordon success")
     browser.wait("document.querySelectorAll('tbody tr').length === 1")
-    browser.see("node.cordon", "tbody")
+    browser.see("/nodes/node-a/node/cordon", "tbody")
 
     show_many(browser, 1000)
     look(browser, "machines")
@@ -254,7 +280,7 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.press("Enter")
     browser.see("the token is unknown")
     look(browser, "login")
-    browser.fill("Token", node.json("token", "create", "looks", "--role", "viewer")["secret"])
+    browser.fill("Token", node.json("token", "create", "looks", "--role", "viewer")["token"])
     browser.press("Enter")
     browser.see("No machines yet")
     assert not {"Create machine", "Audit log"} & set(browser.text().splitlines())

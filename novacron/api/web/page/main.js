@@ -39,6 +39,7 @@ async function open() {
   }
   for (let first = true; shown === current; first = false) {
     const changed = next("refresh");
+    const began = performance.now();
     try {
       Object.assign(shown, { loaded: await shown.view.load(), error: null });
     } catch (error) {
@@ -52,7 +53,8 @@ async function open() {
     }
     document.title = `${shown.view.title} · NovaCron`;
     draw();
-    await sleep(SHORTEST_PAUSE);
+    // A node that is slow to answer is asked less often, however many events come.
+    await sleep(Math.min(SHORTEST_PAUSE + performance.now() - began, EVERY));
     await Promise.race([changed, sleep((shown.view.every ?? EVERY) - SHORTEST_PAUSE)]);
     if (document.hidden) await next("visibilitychange");
   }

@@ -17,7 +17,7 @@ class Console extends HTMLElement {
     const full = button("Full screen", () => this.frame.requestFullscreen());
     // Tab belongs to the guest, so the keyboard needs another way out.
     const leave = (event) => {
-      if (!(event.ctrlKey && (event.key === "]" || event.code === "BracketRight"))) return;
+      if (!event.ctrlKey || event.altKey || (event.key !== "]" && event.code !== "BracketRight")) return;
       event.stopPropagation();
       full.focus();
     };

@@ -16,10 +16,12 @@ function runs(samples, name, step) {
 }
 
 /** `lines` maps members of the samples to their titles; `band` names a lower and an upper one. */
-export function graph({ samples, start, end, step_seconds: step }, lines, format, band = []) {
+export function graph({ samples, end, step_seconds: step }, lines, format, band = []) {
   const names = Object.keys(lines);
   const measured = samples.filter((sample) => sample[names[0]] != null);
   if (!measured.length) return empty("Nothing was measured in this time.");
+  // What began a few minutes ago fills the graph, rather than a corner of it.
+  const start = Math.min(samples[0].at, end - 10 * step);
   const highest = Math.max(...measured.flatMap((one) => [...names, ...band].map((name) => one[name])));
   const least = format === percent ? 25 : 1024;
   const top = least * 2 ** Math.max(0, Math.ceil(Math.log2(highest / least)));
@@ -40,8 +42,9 @@ export function graph({ samples, start, end, step_seconds: step }, lines, format
     tell(svg, measured.reduce((best, one) => (off(one) < off(best) ? one : best)));
   }
 
-  const timeStyle = end - start < 600 ? "medium" : "short";
-  const time = (part) => new Date(1000 * (start + part * (end - start))).toLocaleTimeString([], { timeStyle });
+  const clock =
+    end - start > 7200 ? { weekday: "short", hour: "numeric" } : { timeStyle: step < 30 ? "medium" : "short" };
+  const time = (part) => new Date(1000 * (start + part * (end - start))).toLocaleString([], clock);
   return h(
     "figure",
     {},
@@ -59,13 +62,14 @@ export function graph({ samples, start, end, step_seconds: step }, lines, format
       h("path", { class: "rule", d: "M0 0h100M0 50h100M0 100h100" }),
       band[0] && shape("band", band[0], (run) => [points(run, band[0]), points(run, band[1]).reverse()]),
       names.map((name, n) => shape(`line-${n}`, name, (run) => points(run, name))),
+      names.map((name, n) => h("path", { class: `dot line-${n}`, d: `M${points(measured.slice(-1), name)}h0` })),
     ),
     h("div", { class: "times" }, [0, 0.5, 1].map((part) => note(time(part)))),
     h("figcaption", { class: "row" }, legend(measured.at(-1))),
   );
 }
 
-let span = "day";
+let span = "hour";
 
 /** Never fails: a node that is away or of an older release has no graphs, but still a view. */
 export const loadUsage = (subject) => get(`${subject}/usage?span=${span}`).catch((error) => ({ error }));
@@ -77,7 +81,7 @@ export function usageGraphs(title, usage) {
   }
   if (usage.error) return empty(`No graphs: ${usage.error.message}`);
   return [
-    row(h("h2", {}, title), choice("Time span", [["day", "Last day"], ["hour", "Last hour"]], span, choose)),
+    row(h("h2", {}, title), choice("Time span", [["hour", "Last hour"], ["day", "Last day"]], span, choose)),
     grid(
       card("Processors", graph(usage, { cpu_percent: "Of one processor" }, percent)),
       card("Memory", graph(usage, { memory_bytes: "In use" }, bytes)),

@@ -104,10 +104,12 @@ function forecast(plan) {
 
 export async function move(vm) {
   const { nodes } = await get("/cluster/nodes");
-  const others = nodes.filter((node) => node.name !== vm.node && node.status === "up");
+  // A machine tells only the name of its node. Where several have that name, the forecast tells them apart.
+  const twins = nodes.filter((node) => node.name === vm.node).length > 1;
+  const others = nodes.filter((node) => (twins || node.name !== vm.node) && node.status === "up");
   if (!others.length) throw new Error(`${vm.name} cannot move: no other node is up`);
   const free = (node) => bytes(node.memory_limit_bytes - node.memory_committed_bytes);
-  const choices = others.map((node) => [node.node_id, `${node.name} (${free(node)} free)`]);
+  const choices = others.map((node) => [node.node_id, `${node.name} (${node.address}), ${free(node)} free`]);
   const outlook = h("div", { role: "status" });
   let asked;
 

@@ -1,10 +1,19 @@
 // Who did what on this node. The node searches: the log may be larger than a browser can hold.
 
 import { get } from "../parts/api.js";
-import { refresh } from "../parts/dom.js";
+import { h, refresh } from "../parts/dom.js";
 import { moment } from "../parts/format.js";
 import { exportButton, table } from "../parts/table.js";
 import { badge, button, heading, note, row, search, warning } from "../parts/widgets.js";
+
+/** Of machines and nodes, by id: the page calls by id, and so the log has those. */
+let names;
+const named = (target) => target.split("/").map((part) => names.get(part) ?? part).join("/");
+
+async function loadNames() {
+  const [{ vms, elsewhere }, { nodes }] = await Promise.all(["/cluster/vms?fresh=false", "/nodes"].map(get));
+  return new Map([...vms, ...elsewhere, ...nodes].map((one) => [one.id ?? one.node_id, one.name]));
+}
 
 const COLUMNS = [
   { title: "No.", minor: true, value: (record) => record.seq },
@@ -15,7 +24,7 @@ const COLUMNS = [
     title: "Target",
     long: true,
     value: (record) => record.target,
-    cell: (record) => [record.target, note(record.details.why)],
+    cell: (record) => [h("span", { title: record.target }, named(record.target)), note(record.details.why)],
   },
   { title: "By", long: true, value: (record) => record.actor, cell: (record) => [record.actor, note(record.source)] },
 ];
@@ -27,6 +36,7 @@ const EXPORTED = [
 ];
 
 export default () => {
+  const naming = loadNames().catch(() => new Map());
   let words = "";
   /** Where each page after the first began. */
   let trail = [];
@@ -40,6 +50,7 @@ export default () => {
     title: "Audit log",
     every: 15000,
     async load() {
+      names = await naming;
       const pages = trail;
       const query = { search: words, limit: 50, ...(pages.length && { before: pages.at(-1) }) };
       return { pages, ...(await get(`/audit?${new URLSearchParams(query)}`)) };

@@ -5,11 +5,12 @@ import { duration } from "../parts/format.js";
 import { table } from "../parts/table.js";
 import { badge, failure, heading, note, warning } from "../parts/widgets.js";
 
-const well = (part) => part.state === "ready" && part.health.state === "healthy";
+const stateOf = ({ state, health }) => (state === "ready" && health.state !== "unknown" ? health.state : state);
+const well = (part) => ["ready", "healthy"].includes(stateOf(part));
 
 const COLUMNS = [
   { title: "Component", value: (part) => part.name },
-  { title: "State", cell: (part) => badge(part.state === "ready" ? part.health.state : part.state) },
+  { title: "State", cell: (part) => badge(stateOf(part)) },
   {
     title: "Why",
     long: true,

@@ -17,8 +17,7 @@ function history(all) {
   // Samples are of the seconds under load, which may be days apart: the last five minutes of them.
   const end = all.at(-1).at;
   const samples = all.filter((sample) => sample.at > end - 300);
-  const span = { samples, start: Math.min(samples[0].at, end - 10), end, step_seconds: 2 };
-  return graph(span, { rate_bps: "Measured" }, rate, ["low_bps", "high_bps"]);
+  return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, ["low_bps", "high_bps"]);
 }
 
 const shown = ({ band, ...link }) =>
