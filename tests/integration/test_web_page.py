@@ -232,6 +232,10 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.see(MARKUP, ".banner")
     assert node.ask("node/capacity")["reason"] == MARKUP
     look(browser, "node")
+    # The feed tells the page what others do.
+    browser.run("addEventListener('refresh', () => window.told = true)")
+    wait_until(lambda: node.run("node", "uncordon") and browser.run("window.told"), every=0.3)
+    browser.see("node-a up")
 
     visit(browser, "Images")
     browser.click("Upload image")
@@ -254,7 +258,7 @@ def test_an_operator_looks_around_a_degraded_node(
     visit(browser, "Audit log")
     look(browser, "audit")
     browser.press("/")
-    browser.type("Cordon success")
+    browser.type("/node/Cordon success")
     browser.wait("document.querySelectorAll('tbody tr').length === 1")
     browser.see("/nodes/node-a/node/cordon", "tbody")
 

@@ -42,8 +42,9 @@ export function graph({ samples, end, step_seconds: step }, lines, format, band 
     tell(svg, measured.reduce((best, one) => (off(one) < off(best) ? one : best)));
   }
 
-  const clock =
-    end - start > 7200 ? { weekday: "short", hour: "numeric" } : { timeStyle: step < 30 ? "medium" : "short" };
+  const clock = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+  if (end - start > 7200) clock.weekday = "short";
+  if (step < 30) clock.second = "2-digit";
   const time = (part) => new Date(1000 * (start + part * (end - start))).toLocaleString([], clock);
   return h(
     "figure",
