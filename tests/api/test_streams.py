@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
@@ -41,7 +42,10 @@ async def opened(
     if role is not None:
         headers["authorization"] = f"Bearer {await node.token(role)}"
     given = [(name.encode(), value.encode()) for name, value in headers.items()]
-    transport = await trio.open_tcp_stream(host, int(port))
+    transport: Any = await trio.open_tcp_stream(host, int(port))
+    if node.settings.tls == "on":
+        context = ssl.create_default_context(cafile=node.directory.pki / "ca.pem")
+        transport = trio.SSLStream(transport, context, server_hostname=host, https_compatible=True)
     async with transport, trio.open_nursery() as nursery:
         connection = await wrap_client_stream(
             nursery, transport, f"{host}:{port}", f"/api/v1{path}", extra_headers=given
@@ -299,10 +303,11 @@ async def test_a_call_that_waits_is_answered_when_the_node_stops(node: Node, pat
     assert answers[0].status_code == 200
 
 
-def test_every_stream_is_a_change_that_somebody_may_make() -> None:
+def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> None:
     for row in Streams(cast(Services, None)).rows():
-        assert RULES[row.action].changes
-        assert RULES[row.action].role is Role.OPERATOR
+        if row.name != "event.follow":
+            assert RULES[row.action].changes
+            assert RULES[row.action].role is Role.OPERATOR
         assert row.handler.__doc__
         assert row.handler.__annotations__["request"] == f"requests.{row.request}"
         in_path = {part[1:-1] for part in row.path.split("/") if part.startswith("{")}
