@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.placing.rebalancing import Rebalancing
     from novacron.orchestration.replication.replicas import Replicas
     from novacron.orchestration.tasks import Tasks
+    from novacron.orchestration.usage import Usage
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -71,6 +72,7 @@ class Orchestration(Announcer, ObservableComponent):
     tasks: Tasks
     learning: Learning
     events: Events
+    usage: Usage
     peers: Peers
     host: OwnHost
     neighbours: Neighbours
@@ -136,6 +138,7 @@ class Orchestration(Announcer, ObservableComponent):
             log.warning(notice)
         self.machines, self.images = parts.machines, parts.images
         self.tasks, self.events = parts.tasks, parts.events
+        self.usage = parts.usage
         await self.failover.open()
         async with trio.open_nursery() as nursery:
             problems = await parts.find(nursery)
@@ -220,6 +223,7 @@ class Orchestration(Announcer, ObservableComponent):
         if self._parts is not None:
             await self.failover.leave()
             await self._parts.close()
+            await self._parts.usage.save()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._obstacle is not None:
