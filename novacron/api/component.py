@@ -39,6 +39,7 @@ from novacron.environment.listening import open_listening
 from novacron.environment.ports import Listener
 from novacron.errors import DatabaseError
 from novacron.http import HttpServer, Limits
+from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.rates import Buckets
@@ -80,6 +81,7 @@ class Api(ReloadableComponent, ObservableComponent):
         node: NodeView,
         orchestration: Orchestration | None,
         state: State | None,
+        monitoring: Monitoring | None,
     ) -> None:
         self._security = security
         self._settings = settings
@@ -100,6 +102,7 @@ class Api(ReloadableComponent, ObservableComponent):
             cluster_tokens=_cluster_tokens(database, cache, configuration),
             orchestration=orchestration,
             state=state,
+            monitoring=monitoring,
         )
         self._buckets = Buckets(settings.rate_limit, settings.rate_burst)
         self._front: Front | None = None

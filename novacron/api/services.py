@@ -13,6 +13,7 @@ from novacron.config import LoadedConfiguration
 from novacron.database import Database
 from novacron.dwcp import Dwcp
 from novacron.environment import Environment, Identity
+from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.record import Record
@@ -39,3 +40,4 @@ class Services(Record):
     """None: the nodes share no database."""
     orchestration: Orchestration | None = None
     state: State | None = None
+    monitoring: Monitoring | None = None

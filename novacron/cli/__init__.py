@@ -28,6 +28,7 @@ COMMANDS = {
     "status": "node",
     "components": "node",
     "health": "node",
+    "alerts": "alerts",
     "environment": "node",
     "peers": "node",
     "nodes": "nodes",
@@ -62,6 +63,7 @@ COMMANDS = {
 """Command to the module of this package whose ``register(subparsers)`` adds it."""
 
 DEFAULT_ACTIONS = {
+    "alerts": "list",
     "transfers": "list",
     "vm": "list",
     "image": "list",

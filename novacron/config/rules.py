@@ -10,7 +10,7 @@ from novacron.config import keys
 from novacron.config.errors import Problem
 from novacron.config.layers import Layer
 from novacron.config.provenance import DEFAULT, Path, Source
-from novacron.config.schema import Settings
+from novacron.config.schema import URL, AlertSettings, Settings
 
 _WINDOW_CHUNKS = 4
 """Chunks a window must hold at least: with fewer, streams wait for each other's acknowledgements."""
@@ -96,6 +96,8 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
             "a certificate needs its key, and a key its certificate",
             "both dwcp.ass.certificate and dwcp.ass.private_key, or neither",
         )
+
+    _check_receivers(settings.monitoring.alerts, broken)
 
     resources = settings.resources
     if resources.min_free_disk_bytes > resources.min_disk_bytes:
@@ -205,6 +207,29 @@ def _listeners(settings: Settings) -> dict[str, Any]:
         "monitoring": settings.monitoring,
         "dwcp.amst": settings.dwcp.amst,
     }
+
+
+def _check_receivers(
+    alerts: AlertSettings, broken: Callable[[tuple[str, ...], str, str], None]
+) -> None:
+    if not all(re.fullmatch(URL, url) for url in alerts.alertmanagers):
+        accepted = "http(s)://host:port of each, without user and password"
+        broken(("monitoring.alerts.alertmanagers",), "it names no place", accepted)
+    mail, prefix = alerts.mail, "monitoring.alerts.mail"
+    for one, other in (("server", "to"), ("user", "password")):
+        if bool(getattr(mail, one)) != bool(getattr(mail, other)):
+            both = (f"{prefix}.{one}", f"{prefix}.{other}")
+            broken(both, "it is of no use alone", f"both {' and '.join(both)}, or neither")
+    if mail.server and not _is_host_and_port(mail.server):
+        broken((f"{prefix}.server",), "it names no place", "host:port")
+    if mail.password and mail.tls == "off":
+        broken(
+            (f"{prefix}.tls",), "the password would be sent in the clear", "starttls or implicit"
+        )
+    for key, address in [("sender", mail.sender), *(("to", one) for one in mail.to)]:
+        plain = r"[\w.+'=%-]+@[\w-]+(\.[\w-]+)*"
+        if address is not None and not re.fullmatch(rf"{plain}|[\w -]*<{plain}>", address):
+            broken((f"{prefix}.{key}",), f"{address!r} is no mail address", "name@example.org")
 
 
 def _is_host_and_port(text: str) -> bool:

@@ -25,6 +25,7 @@ from novacron.config.dwcp import DetectionSettings as DetectionSettings
 from novacron.config.dwcp import DwcpSettings as DwcpSettings
 from novacron.config.dwcp import HdeSettings as HdeSettings
 from novacron.config.section import (
+    REFERENCE,
     RELOADABLE,
     Bytes,
     ComponentClass,
@@ -257,11 +258,94 @@ class ApiSettings(Section):
     )
 
 
+URL = r"https?://[^\s/?#@]+([/?]\S*)?"
+_REFERENCE = r"(file|env|credential):.+"
+_A_URL = "an http:// or https:// URL without user and password"
+_LOGIN = "Reference (file:, env:, credential:) to a bearer token, or to the value of an Authorization header."
+
+
+class TracingSettings(Section):
+    """OpenTelemetry spans of boots, requests, tasks, transfers and migrations."""
+
+    endpoint: str | None = Field(
+        None,
+        pattern=f"^{URL}$",
+        json_schema_extra={"accepted": _A_URL},
+        description="Collector that takes OTLP over HTTP, such as http://collector:4318. Unset: nothing is traced.",
+    )
+    endpoint_authorization: str | None = Field(
+        None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
+    )
+    sample_ratio: Fraction = Field(
+        1.0, description="Share of the traces that begin at this node which are recorded."
+    )
+
+
+class MailSettings(Section):
+    """Alerts by mail."""
+
+    server: str | None = Field(None, description="host:port of the SMTP server.")
+    tls: Literal["starttls", "implicit", "off"] = Field(
+        "starttls", description="starttls is usual on port 587, implicit on 465."
+    )
+    to: tuple[str, ...] = Field((), max_length=50, description="Addresses of the recipients.")
+    sender: str | None = Field(
+        None, description="Address that mail comes from. Unset: novacron@ and the node's name."
+    )
+    user: str | None = Field(None, description="User to log in as. Unset: no login.")
+    password: str | None = Field(
+        None,
+        pattern=f"^{_REFERENCE}",
+        description="Reference (file:, env:, credential:) to the user's password.",
+        json_schema_extra=REFERENCE,
+    )
+
+
+class AlertSettings(Section):
+    """Alerts that the node evaluates and sends by itself."""
+
+    enabled: bool = Field(True, description="Whether the node evaluates alert rules.")
+    interval: Seconds = Field(30.0, ge=0.1, le=120, description="Seconds between two evaluations.")
+    rule_files: tuple[FilePath, ...] = Field(
+        (),
+        description="Files of more rules, in Prometheus's format. A rule replaces the shipped one of its name.",
+    )
+    ignore: tuple[str, ...] = Field((), description="Names of rules that are not evaluated.")
+    min_severity: Literal["info", "warning", "critical"] = Field(
+        "warning", description="Least severity that is sent to the webhook and by mail."
+    )
+    repeat: Seconds = Field(
+        14400.0, description="Seconds after which the webhook and mail are reminded of what fires."
+    )
+    webhook: str | None = Field(
+        None,
+        pattern=f"^({URL}|{_REFERENCE})$",
+        json_schema_extra={**REFERENCE, "accepted": f"{_A_URL}, or a reference to one"},
+        description="URL that alerts are posted to, or a reference (file:, env:, credential:) to one that is secret.",
+    )
+    webhook_authorization: str | None = Field(
+        None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
+    )
+    alertmanagers: tuple[str, ...] = Field(
+        (), max_length=8, description="URLs of Alertmanagers; each gets all alerts."
+    )
+    alertmanagers_authorization: str | None = Field(
+        None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
+    )
+    mail: MailSettings = MailSettings.model_construct()
+
+
 class MonitoringSettings(Section):
-    """The metrics endpoint."""
+    """Metrics, traces and alerts."""
 
     listen_address: str = Field("127.0.0.1", description="Address /metrics binds.")
     port: Port = Field(7402, description="Port of /metrics; 0 takes a free one.")
+    ca_certificate: FilePath | None = Field(
+        None,
+        description="PEM file of authorities that are trusted for the receivers of traces and alerts, besides those of the operating system.",
+    )
+    tracing: TracingSettings = TracingSettings.model_construct()
+    alerts: AlertSettings = AlertSettings.model_construct()
 
 
 class Settings(Section):

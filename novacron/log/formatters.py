@@ -8,6 +8,7 @@ import time
 import traceback
 from typing import Any
 
+from novacron import spans
 from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
 
@@ -51,8 +52,11 @@ def message_of(record: logging.LogRecord) -> str:
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
-    """What was given as ``extra``."""
-    return {name: value for name, value in vars(record).items() if name not in _STANDARD}
+    """What was given as ``extra``, and the current span: records are formatted where they are made."""
+    fields = {name: value for name, value in vars(record).items() if name not in _STANDARD}
+    if span := spans.current():
+        fields |= {"trace_id": span.trace_id.hex(), "span_id": span.id.hex()}
+    return fields
 
 
 def exception_of(record: logging.LogRecord) -> dict[str, str] | None:

@@ -1,4 +1,4 @@
-"""Metrics: what the node measures about itself, for Prometheus to fetch."""
+"""What the node tells about itself: metrics, traces and alerts."""
 
 from __future__ import annotations
 

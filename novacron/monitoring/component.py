@@ -1,14 +1,15 @@
-"""The component that serves ``/metrics``."""
+"""The component that serves ``/metrics`` and, after READY, sends traces and alerts."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
-from novacron import observe
+from novacron import observe, spans
 from novacron.component import (
     HEALTHY,
     Criticality,
@@ -20,6 +21,7 @@ from novacron.component import (
     Phase,
 )
 from novacron.config.schema import MonitoringSettings
+from novacron.environment import Identity
 from novacron.environment.listening import open_listening
 from novacron.environment.ports import Listener
 from novacron.http import HttpServer, Limits
@@ -33,6 +35,10 @@ from novacron.monitoring.series import (
 )
 from novacron.network import Network
 
+if TYPE_CHECKING:
+    from novacron.monitoring.alerts.service import Alerting
+    from novacron.monitoring.tracing import Exporter
+
 log = logging.getLogger("novacron.monitoring")
 
 LAG_INTERVAL = 1.0
@@ -45,6 +51,19 @@ SCRAPE_TIMEOUT = 10.0
 MAX_CONNECTIONS = 64
 """A few Prometheus servers and a person with curl."""
 
+MAX_WAITING_SPANS = 8192
+"""While the collector is away; later ones are dropped."""
+
+LAST_SPANS_TIMEOUT = 2.0
+"""Seconds that a stop waits for the collector."""
+
+READY_LOOK = 0.1
+
+_spans = observe.Counter(
+    "novacron_trace_spans_total",
+    "Spans for the collector, by outcome: sent, dropped.",
+    ("outcome",),
+)
 _lag = observe.Gauge(
     "novacron_trio_loop_lag_seconds", "How late the loop last woke a task that slept."
 )
@@ -65,7 +84,10 @@ class Monitoring(ObservableComponent):
     phase: ClassVar[Phase] = Phase.SERVICES
     criticality: ClassVar[Criticality] = Criticality.WARNING
 
-    def __init__(self, network: Network, settings: MonitoringSettings, node: NodeView) -> None:
+    def __init__(
+        self, network: Network, settings: MonitoringSettings, node: NodeView, identity: Identity
+    ) -> None:
+        self._identity = identity
         self._network = network
         self._settings = settings
         self._node = node
@@ -73,6 +95,11 @@ class Monitoring(ObservableComponent):
         self._port = 0
         self._scrapes = 0
         self._rendering = trio.Semaphore(1)
+        self._spans: list[spans.Span] = []
+        self._exporter: Exporter | None = None
+        self._alerting: Alerting | None = None
+        self._alerts_wanted = trio.Event()
+        self._alerts_loaded = trio.Event()
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Bind and serve.
@@ -91,6 +118,19 @@ class Monitoring(ObservableComponent):
         await nursery.start(self._server.serve, listener)
         nursery.start_soon(self._measure_lag)
         self._node.publish_address("metrics", address)
+        if settings.tracing.endpoint:
+            spans.record(self._keep_span, settings.tracing.sample_ratio)
+            nursery.start_soon(self._export_spans)
+        if settings.alerts.enabled:
+            nursery.start_soon(self._evaluate_alerts)
+
+    async def alerting(self) -> Alerting | None:
+        """None: no alerts are evaluated."""
+        if self._server is None or not self._settings.alerts.enabled:
+            return None
+        self._alerts_wanted.set()
+        await self._alerts_loaded.wait()
+        return self._alerting
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._server is None:
@@ -109,6 +149,52 @@ class Monitoring(ObservableComponent):
         if self._server is not None:
             self._server.abort()
             self._server = None
+        spans.record(None)
+        if self._exporter is not None:
+            with trio.move_on_after(LAST_SPANS_TIMEOUT):
+                await self._exporter.flush()
+
+    async def _ready(self) -> float:
+        """Wait for READY, which imports would delay; returns the seconds that the boot took."""
+        while (seconds := self._node.ready_seconds) is None:  # noqa: ASYNC110
+            await trio.sleep(READY_LOOK)
+        return seconds
+
+    def _keep_span(self, span: spans.Span) -> None:
+        if len(self._spans) < MAX_WAITING_SPANS:
+            self._spans.append(span)
+        else:
+            _spans.inc("dropped")
+
+    async def _export_spans(self) -> None:
+        seconds = await self._ready()
+        if self._exporter is None:
+            await trio.to_thread.run_sync(import_module, "novacron.monitoring.tracing")
+            from novacron.monitoring.tracing import Exporter, trace_boot
+
+            self._exporter = Exporter(self._settings, self._identity, self._spans, _spans)
+            trace_boot(self._node.report(), seconds)
+        await self._exporter.run()
+
+    async def _evaluate_alerts(self) -> None:
+        if not self._settings.alerts.rule_files:
+            # A node has better things to do at its start; but faults in files are best told at once.
+            with trio.move_on_after(self._settings.alerts.interval):
+                await self._alerts_wanted.wait()
+        await self._ready()
+        if self._alerting is None:
+            self._alerting = await trio.to_thread.run_sync(self._load_alerts)
+            self._alerts_loaded.set()
+            for problem in self._alerting.problems:
+                self._node.warn(problem)
+                log.warning("%s", problem)
+        await self._alerting.run()
+
+    def _load_alerts(self) -> Alerting:
+        from novacron.monitoring.alerts.service import Alerting
+
+        name = self._identity.node_name
+        return Alerting(self._settings, name, self._node.started_at, self._series)
 
     async def _measure_lag(self) -> None:
         while True:

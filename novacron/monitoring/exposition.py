@@ -36,10 +36,14 @@ def render(series: Iterable[Series], accept: str) -> tuple[bytes, str]:
     """Text of *series* and of the process's own metrics, in the format that *accept* prefers,
     and its content type."""
     encode, content_type = choose_encoder(accept)
+    return encode(registry_of(series)), content_type
+
+
+def registry_of(series: Iterable[Series]) -> CollectorRegistry:
     registry = CollectorRegistry()
     registry.register(_SeriesCollector(series))
     ProcessCollector(registry=registry)
-    return encode(registry), content_type
+    return registry
 
 
 def _family(series: Series) -> Metric:

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final
 
 import trio
 
+from novacron import spans
 from novacron.component import (
     Component,
     Criticality,
@@ -37,7 +38,7 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 from novacron.network.transport import Incoming, split_address
-from novacron.protocol.codes import GoodbyeReason
+from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
 from novacron.protocol.events import Closed
 from novacron.protocol.party import LocalParty, local_party
 from novacron.security import Security
@@ -228,6 +229,7 @@ class Network(ObservableComponent, Component):
             self._identity.node_id,
             self._node.boot_id,
             address=settings.advertise_address or _dialable(listener.address),
+            optional=FEATURE_REQUESTS | FEATURE_TRACES,
             max_frame_bytes=settings.max_frame_bytes,
             handshake_timeout=settings.handshake_timeout,
             idle_timeout=settings.idle_timeout,
@@ -247,7 +249,8 @@ class Network(ObservableComponent, Component):
 
         def serve(session: PeerSession, address: str) -> None:
             self._admit(session, address)
-            nursery.start_soon(self._serve_dialled, session)
+            # It serves everybody, not only the call that has dialled.
+            spans.within(None).run(nursery.start_soon, self._serve_dialled, session)
 
         own = own_member(
             self._identity.node_id, self._identity.node_name, self._local.address, self._port

@@ -15,12 +15,14 @@ from typing import Final
 
 import trio
 
+from novacron import spans
 from novacron._native.tcp import TcpInfo
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import PeerForbiddenError, RequestFailedError, TlsError
 from novacron.network.metrics import BYTES, FRAMES, ROUND_TRIP, SEED_ROUND_TRIP
 from novacron.network.transport import Stream
-from novacron.protocol.codes import ErrorCode, GoodbyeReason, MisuseError
+from novacron.protocol import messages
+from novacron.protocol.codes import FEATURE_TRACES, ErrorCode, GoodbyeReason, MisuseError
 from novacron.protocol.events import (
     Closed,
     ConnectionLostError,
@@ -61,6 +63,8 @@ STATUS_FAILED: Final = 2
 STATUS_INTERNAL: Final = 3
 STATUS_DENIED: Final = 4
 """No rule allows it to a node; asking again is of no use."""
+
+_FRAME_NAMES: Final = {kind.type: kind.__name__.lower() for kind in messages.MESSAGES}
 
 RequestHandler = Callable[["PeerSession", bytes], Awaitable[bytes]]
 """Does what a peer asks. A NovaCronError becomes the answer's message; anything else is logged and
@@ -282,13 +286,19 @@ class PeerSession:
           ConnectionLostError: the session ended, or takes no requests any more.
           MisuseError: *body* is larger than what the peer takes.
         """
+        with spans.part(method, "client") as span:
+            understood = self.peer and self.peer.features & FEATURE_TRACES
+            field = messages.with_span(method, span.context) if span and understood else method
+            return await self._ask(method, field, body, within)
+
+    async def _ask(self, method: str, field: str, body: bytes, within: float) -> bytes:
         reply = _Reply()
         request_id: int | None = None
         try:
             with trio.move_on_after(within):
                 await self._wait_request_slot()
                 request_id = self.machine.next_request_id()
-                self._queue(self.machine.send(Request(request_id, method, body)))
+                self._queue(self.machine.send(Request(request_id, field, body)))
                 self._replies[request_id] = reply
                 await reply.done.wait()
         finally:
@@ -322,19 +332,21 @@ class PeerSession:
         return ConnectionLostError("the session ended", why="one side said Goodbye")
 
     async def _answer(self, request: Request) -> None:
-        handler = self._handlers.get(request.method)
+        method, parent = messages.split_span(request.method)
+        handler = self._handlers.get(method)
         if handler is None:
             await self._respond(request.id, STATUS_UNKNOWN_METHOD, "no such method")
             return
         try:
-            body = await handler(self, request.body)
+            with (parent and spans.begin(method, "server", parent)) or spans.UNTRACED:
+                body = await handler(self, request.body)
         except PeerForbiddenError as exc:
             await self._respond(request.id, STATUS_DENIED, exc.what)
         except NovaCronError as exc:
             await self._respond(request.id, STATUS_FAILED, exc.what)
         except Exception:
             logger.exception(
-                "a peer's request failed", extra={"peer": self.node_id, "method": request.method}
+                "a peer's request failed", extra={"peer": self.node_id, "method": method}
             )
             await self._respond(request.id, STATUS_INTERNAL, "internal error")
         else:
@@ -422,7 +434,7 @@ class PeerSession:
 
     def _queue(self, data: bytes) -> None:
         self._outgoing.append(data)
-        FRAMES.inc("sent", _frame_name(data))
+        FRAMES.inc("sent", _FRAME_NAMES[data[5]])
         self._wake.set()
 
     # Events --------------------------------------------------------------------------------
@@ -478,19 +490,3 @@ class PeerSession:
         self._wake.set()
         if self._reading is not None:
             self._reading.cancel()
-
-
-_NAMES: Final = {
-    1: "hello",
-    2: "welcome",
-    3: "ping",
-    4: "pong",
-    5: "goodbye",
-    6: "error",
-    7: "request",
-    8: "response",
-}
-
-
-def _frame_name(frame: bytes) -> str:
-    return _NAMES[frame[5]]

@@ -142,6 +142,7 @@ class Orchestration(Announcer, ObservableComponent):
             await parts.agent.run(nursery)
             nursery.start_soon(self.drains.after_start)
             nursery.start_soon(parts.usage.run)
+            nursery.start_soon(parts.watch_troubles)
             nursery.start_soon(parts.indexing.run)
             nursery.start_soon(self.neighbours.run)
             nursery.start_soon(self._gossip)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -12,6 +13,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
+from novacron.orchestration import troubles
 from novacron.orchestration.admission import Admission
 from novacron.orchestration.agent import Agent
 from novacron.orchestration.archives import Archives
@@ -126,6 +128,7 @@ class Parts:
         )
         self.indexing = Indexing(self.inventory, self.pools, peers)
         self.usage = Usage(self.power)
+        self.watch_troubles = partial(troubles.watch, self)
         self.agent = Agent(
             self.inventory,
             self.hypervisor,

@@ -57,6 +57,8 @@ class Power:
         self.guests: dict[str, Guest] = {}
         self.last_exit: dict[str, str] = {}
         """Machine id to how it last ended, as a sentence."""
+        self.crashed_at: dict[str, float] = {}
+        """Machine id to when it last ended without shutting down, and without being told to."""
         self.restarts: dict[str, int] = {}
         """Machine id to restarts by policy since its operator started it."""
         self._returning: set[str] = set()
@@ -177,6 +179,8 @@ class Power:
             return
         machine = self._inventory.machines.get(guest.id)
         if machine is not None and machine.wanted == "running":
+            if not clean:
+                self.crashed_at[machine.id] = time.time()
             log.info("a machine ended: %s", self.last_exit[guest.id], extra={"vm": machine.name})
             await self.ended_by_itself(machine, clean=clean, lasted=lasted)
 

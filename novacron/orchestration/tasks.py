@@ -14,6 +14,7 @@ from typing import Any
 
 import trio
 
+from novacron import spans
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
@@ -22,6 +23,7 @@ from novacron.orchestration.events import Events
 from novacron.orchestration.kept_task import Task, Undo
 from novacron.orchestration.pace import Pace, Progress, Speed
 from novacron.orchestration.references import find
+from novacron.orchestration.task_trace import TaskTrace
 from novacron.vm.errors import VmConflictError
 
 __all__ = ["ENDED", "Running", "Task", "Tasks"]
@@ -83,10 +85,21 @@ UndoHandler = Callable[..., Awaitable[None]]
 class _Entry:
     """A task with what is not kept."""
 
-    __slots__ = ("changed", "pace", "progress", "scope", "shown", "task", "version", "wanted")
+    __slots__ = (
+        "changed",
+        "pace",
+        "progress",
+        "scope",
+        "shown",
+        "task",
+        "trace",
+        "version",
+        "wanted",
+    )
 
     def __init__(self, task: Task) -> None:
         self.task = task
+        self.trace = TaskTrace(task)
         self.version = 1
         self.progress = Progress()
         self.pace = Pace()
@@ -278,7 +291,7 @@ class Tasks:
                 self._running += not idle
                 self._held.update(task.holds)
                 entry.scope = trio.CancelScope()
-                self._nursery.start_soon(self._run, entry)
+                spans.within(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
             needed.update(task.holds)
 
     async def _run(self, entry: _Entry) -> None:
@@ -413,6 +426,7 @@ class Tasks:
         await self._keep(entry, entry.task.model_copy(update=ended), [*changes, *self._forgotten()])
         if error is not None:
             log.warning("%s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"])
+        entry.trace.end(entry.task)
 
     def _forgotten(self) -> Sequence[Change]:
         """The oldest ended tasks, past those that are kept."""
@@ -424,6 +438,7 @@ class Tasks:
 
     def _advance(self, entry: _Entry, progress: Progress) -> None:
         entry.progress = progress
+        entry.trace.step(progress.text)
         now = trio.current_time()
         if now - entry.shown >= PROGRESS_INTERVAL or progress.done == progress.total:
             entry.shown = now

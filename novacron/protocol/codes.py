@@ -15,8 +15,10 @@ version there will ever be."""
 
 FEATURE_REQUESTS = 1 << 0
 """Request and Response may be sent."""
+FEATURE_TRACES = 1 << 1
+"""The method of a Request may be followed by the span that asks."""
 
-FEATURE_NAMES: dict[int, str] = {0: "requests"}
+FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces"}
 """Bit number to name, of every feature this code knows."""
 
 

@@ -10,6 +10,7 @@ a boot 8 ms, these cost a twentieth of it.
 
 from __future__ import annotations
 
+import binascii
 from collections.abc import Callable
 from typing import Any, ClassVar, NoReturn, dataclass_transform
 
@@ -21,6 +22,8 @@ from novacron.protocol.frames import (
     encode_frame,
     encode_payload,
 )
+
+MAX_METHOD_BYTES = 64
 
 Check = Callable[[Any], str]
 """Says what is wrong with a value, or nothing."""
@@ -249,7 +252,22 @@ class Request(Message):
     method: str
     body: bytes
     type: ClassVar[int] = 7
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(32), _text(64), _binary)
+    checks: ClassVar[tuple[Check, ...]] = (_unsigned(32), _text(MAX_METHOD_BYTES), _binary)
+
+
+def with_span(method: str, span: bytes) -> str:
+    """A Request's ``method`` under the feature ``traces``; without the *span* where that has no room."""
+    joined = f"{method} {binascii.b2a_base64(span, newline=False).decode()}"
+    return joined if len(joined) <= MAX_METHOD_BYTES else method
+
+
+def split_span(field: str) -> tuple[str, bytes]:
+    """The reverse of :func:`with_span`. A span that cannot be read is none."""
+    method, _, span = field.partition(" ")
+    try:
+        return method, binascii.a2b_base64(span)
+    except ValueError:
+        return method, b""
 
 
 class Response(Message):

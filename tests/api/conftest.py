@@ -20,6 +20,7 @@ from tests.api.in_cluster import NetworkStandIn
 from tests.api.stand_ins import (
     EnvironmentStandIn,
     IdentityStandIn,
+    MonitoringStandIn,
     NamedStandIn,
     NodeStandIn,
     OrchestrationStandIn,
@@ -69,6 +70,7 @@ class Node:
             cast(NodeView, self.view),
             cast(Any, self.orchestration),
             cast(Any, self.state),
+            cast(Any, MonitoringStandIn()),
         )
         api._services = api._services._replace(cluster_tokens=self.cluster_tokens)
         return api

@@ -20,7 +20,9 @@ from novacron.component import (
     NodeState,
     Phase,
 )
+from novacron.config.schema import MonitoringSettings
 from novacron.errors import NotFoundError
+from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
@@ -118,6 +120,16 @@ class NodeStandIn:
 
 class IdentityStandIn:
     node_id = "0b1f6f0a-6c5b-4d3b-9a39-0b6f2b7f6f10"
+    node_name = "node-a"
+
+
+class MonitoringStandIn:
+    """Real rules over no metrics, and nobody to tell."""
+
+    async def alerting(self) -> Alerting:
+        alerting = Alerting(MonitoringSettings(), "node-a", 0.0, list)
+        await alerting.evaluate()
+        return alerting
 
 
 class EnvironmentStandIn:

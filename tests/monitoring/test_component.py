@@ -19,7 +19,7 @@ from novacron.config.schema import MonitoringSettings
 from novacron.environment.ports import PortTakenError
 from novacron.monitoring import Monitoring
 from novacron.network import Network
-from tests.api.stand_ins import NodeStandIn, component_status
+from tests.api.stand_ins import IdentityStandIn, NodeStandIn, component_status
 
 OPENMETRICS = "application/openmetrics-text; version=1.0.0"
 
@@ -27,7 +27,7 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0"
 def make(node: NodeStandIn, port: int = 0) -> Monitoring:
     # The exporter needs the peer listener only to be up before it is.
     network = typing.cast(Network, None)
-    return Monitoring(network, MonitoringSettings(port=port), node)
+    return Monitoring(network, MonitoringSettings(port=port), node, IdentityStandIn())
 
 
 @asynccontextmanager

@@ -8,6 +8,9 @@ from typing import Any
 import pytest
 import yaml
 
+from novacron.monitoring.alerts.promql import Query
+from tests.architecture.test_documents import broken_links
+
 
 @pytest.fixture(scope="module")
 def generator(repository: Path) -> dict[str, Any]:
@@ -52,11 +55,7 @@ def test_each_alert_rule_is_on_metrics_that_exist(
         if kind == "histogram":
             known |= {f"{name}_{suffix}" for suffix in ("bucket", "sum", "count")}
     for rule in rules(repository):
-        # What is left of an expression without label matchers, strings, ranges, functions, numbers.
-        bare = re.sub(r"\{[^}]*\}|\[[^]]*\]|by \([^)]*\)|\b[a-z_]+(?=\s*\()", " ", rule["expr"])
-        named = set(re.findall(r"\b[a-z][a-z0-9_]*\b", bare)) - {"by", "sum", "unless"}
-        assert named, rule["alert"]
-        assert named <= known, rule["alert"]
+        assert Query(rule["expr"]).ranges.keys() <= known, rule["alert"]
 
 
 def test_labels_that_alert_rules_match_on_exist(
@@ -77,3 +76,4 @@ def test_each_alert_rule_says_how_bad_it_is_and_what_to_do(repository: Path) -> 
         assert rule["labels"]["severity"] in {"critical", "warning", "info"}
         assert rule["annotations"]["summary"]
         assert rule["annotations"]["description"]
+        assert not broken_links(Path("README.md"), f"[it]({rule['annotations']['runbook']})")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from novacron.api.operations.alerts import Alerts
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.images import Images
 from novacron.api.operations.node import Node
@@ -28,6 +29,7 @@ __all__ = ["Operation", "table"]
 
 _GROUPS = (
     Status,
+    Alerts,
     Transfers,
     Tokens,
     Trust,

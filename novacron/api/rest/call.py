@@ -6,8 +6,9 @@ import secrets
 
 import trio
 
+from novacron import spans
 from novacron.api.operations.caller import Caller
-from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send
+from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.security import Principal
 
 LINGER = 1.0
@@ -40,6 +41,27 @@ class Call:
         self.status: int | None = None
         """Of the answer, once it has begun."""
         self.reading = False
+        self.route = ""
+        """The template of its path, once the caller is known and within its rate."""
+        parent = spans.parent_in(find_header(scope["headers"], b"traceparent"))
+        self.span = spans.begin(self.method, "server", parent)
+
+    def describe_span(self) -> None:
+        if (span := self.span) is None:
+            return
+        # Strangers do not get to fill the collector.
+        span.sampled &= bool(self.route)
+        span.name = f"{self.method} {self.route}"
+        span.note(request=self.id, caller=str(self.caller or ""))
+        span.attributes |= {
+            "http.request.method": self.method,
+            "http.route": self.route,
+            "url.path": self.scope["path"][:200],
+            "client.address": self.source,
+        }
+        if self.status is not None:
+            span.attributes["http.response.status_code"] = self.status
+            span.error = f"status {self.status}" if self.status >= 500 else ""
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -49,6 +71,8 @@ class Call:
             headers += [pair for pair in SECURITY_HEADERS if pair[0] not in have]
             if b"x-request-id" not in have:
                 headers.append((b"x-request-id", self.id.encode()))
+            if self.span is not None:
+                headers.append((b"x-trace-id", self.span.trace_id.hex().encode()))
             message = {**message, "headers": headers}
         elif self._head and message["type"] == "http.response.body":
             message = {**message, "body": b""}

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron import observe
+from novacron import observe, spans
 from novacron.api.errors import (
     BodyTooLargeError,
     DeadlineError,
@@ -97,6 +97,11 @@ class Gate:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         call = Call(scope, send)
+        with call.span or spans.UNTRACED:
+            await self._answer(call, receive)
+            call.describe_span()
+
+    async def _answer(self, call: Call, receive: Receive) -> None:
         try:
             with trio.move_on_after(self._request_timeout) as deadline:
                 # Calls that are meant to take long put it off.
@@ -131,6 +136,7 @@ class Gate:
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)
         template, action, app = stream or self._route(call, path)
+        call.route = template
         decision = decide(call.principal, action)
         why, remedy = decision.why, decision.remedy
         if decision.allowed:

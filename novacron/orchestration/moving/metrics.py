@@ -9,6 +9,9 @@ MOVES = Counter(
     "Machines that were to move to another node, by how that ended: done, failed, cancelled.",
     ("result",),
 )
+# Prometheus sees no increase in a series that begins with 1.
+for _result in ("done", "failed", "cancelled"):
+    MOVES.inc(_result, by=0)
 BYTES = Counter(
     "novacron_vm_move_bytes_total",
     "Bytes sent to other nodes for machines that move, by what they are: memory, disks, files "

@@ -41,6 +41,8 @@ RULES: dict[str, Rule] = {
     "access.read": Rule(Role.VIEWER, node=True),
     "components.read": Rule(Role.VIEWER),
     "boot.read": Rule(Role.VIEWER),
+    "alert.read": Rule(Role.VIEWER),
+    "alert.test": Rule(Role.OPERATOR, changes=True),
     # Addresses, paths and references to secrets: not secret, but a map for whoever breaks in.
     "configuration.read": Rule(Role.OPERATOR),
     "environment.read": Rule(Role.VIEWER),

@@ -4,6 +4,7 @@ values; tests hold those against these records. Nothing here is imported to answ
 Annotations are objects, not strings: Pydantic would compile each.
 """
 
+from novacron.api.operations.answers.alerts import *  # noqa: F403
 from novacron.api.operations.answers.answer import Answer
 from novacron.api.operations.answers.cluster import *  # noqa: F403
 from novacron.api.operations.answers.machines import *  # noqa: F403

@@ -7,11 +7,12 @@ from typing import Final
 
 import trio
 
+from novacron import spans
 from novacron.dwcp.amst.transfers.host import Host
 from novacron.dwcp.amst.transfers.receiving import Incoming
 from novacron.dwcp.amst.transfers.sending import Outgoing
 from novacron.dwcp.amst.transfers.store import OutgoingRecord
-from novacron.dwcp.amst.transfers.transfer import Transfer, count_states
+from novacron.dwcp.amst.transfers.transfer import TRANSFERS, Transfer, count_states
 from novacron.dwcp.errors import TransferUnknownError
 
 KEPT: Final = 100
@@ -28,6 +29,9 @@ class Roster:
         self._slots = trio.CapacityLimiter(slots)
         self._transfers: dict[bytes, Transfer] = {}
         self._changes = trio.lowlevel.ParkingLot()
+        for role in (Outgoing.role, Incoming.role):
+            # Prometheus sees no increase in a series that begins with 1.
+            TRANSFERS.inc(role, "failed", by=0)
 
     def __iter__(self) -> Iterator[Transfer]:
         return iter(list(self._transfers.values()))
@@ -108,7 +112,7 @@ class Roster:
 
     def launch(self, transfer: Outgoing) -> None:
         self.add(transfer)
-        self._host.start(transfer.run, self._slots)
+        spans.within(transfer.span).run(self._host.start, transfer.run, self._slots)
 
     def changed(self) -> None:
         """A transfer came, went, or changed its state."""

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final
 
 import trio
 
+from novacron import spans
 from novacron.dwcp.amst.transfers.wire_share import WireShare
 from novacron.dwcp.errors import TransferCancelledError
 from novacron.dwcp.hde.blocks.metrics import DEDUPLICATED
@@ -211,6 +212,7 @@ class Transfer(ABC):
         self._over = trio.Event()
         self._changes = trio.lowlevel.ParkingLot()
         self._notify = notify
+        self.span = spans.begin(f"transfer {self.role}")
 
     # For whoever asked -----------------------------------------------------------------------
 
@@ -382,6 +384,9 @@ class Transfer(ABC):
             "" if error is None else remedy_of(error),
         )
         TRANSFERS.inc(self.role, state)
+        if self.span is not None:
+            self.span.note(transfer=self.id.hex(), state=state, moved_bytes=self.moved_bytes)
+            self.span.end(self.why if state == "failed" else "")
         DEDUPLICATED.inc(
             "sent" if self.role == "sender" else "received",
             by=max(0, self._found - self._found_before),

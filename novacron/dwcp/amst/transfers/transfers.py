@@ -29,6 +29,7 @@ from typing import Final
 
 import trio
 
+from novacron import spans
 from novacron.durable import make_directory
 from novacron.dwcp.amst.transfers.answering import Answering
 from novacron.dwcp.amst.transfers.asking import Asking, Links, Sessions
@@ -311,7 +312,7 @@ class Transfers:
         pulled = Pulled(self._host, record, known=known)
         await trio.to_thread.run_sync(self._host.incoming.save, record)
         self._roster.add(pulled)
-        self._host.start(pulled.run)
+        spans.within(pulled.span).run(self._host.start, pulled.run)
         return pulled
 
     def tenant_of(self, name: str) -> str:

@@ -1,0 +1,48 @@
+"""Operations on the alerts that a node evaluates itself."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from novacron.api.errors import NotHereError
+from novacron.api.operations.operation import Group, Operation
+from novacron.component import JsonObject
+
+if TYPE_CHECKING:
+    from novacron.api.operations.caller import Caller
+    from novacron.api.operations.requests import Nothing
+    from novacron.monitoring.alerts.service import Alerting
+
+
+class Alerts(Group):
+    async def all(self, caller: Caller, request: Nothing) -> JsonObject:
+        """The alerts of this node that fire or are pending, and how their delivery goes."""
+        return await (await self._alerting()).view()
+
+    async def rules(self, caller: Caller, request: Nothing) -> JsonObject:
+        """The alert rules that this node evaluates."""
+        return (await self._alerting()).rules()
+
+    async def test(self, caller: Caller, request: Nothing) -> JsonObject:
+        """Send a test alert to each configured receiver, and say which took it."""
+        return await (await self._alerting()).test(str(caller))
+
+    async def _alerting(self) -> Alerting:
+        monitoring = self._services.monitoring
+        found = await monitoring.alerting() if monitoring is not None else None
+        if found is None:
+            raise NotHereError(
+                "this node evaluates no alerts",
+                why="that is turned off, or its component monitoring does not serve",
+                remedy="look at `novacron components` and the configuration",
+                key="monitoring.alerts.enabled",
+            )
+        return found
+
+    def table(self) -> tuple[Operation, ...]:
+        row, read, test = Operation, "alert.read", "alert.test"
+        return (
+            row("alert.list", read, "GET", "/alerts", self.all, answer="AlertList"),
+            row("alert.rules", read, "GET", "/alerts/rules", self.rules, answer="AlertRuleList"),
+            row("alert.test", test, "POST", "/alerts/test", self.test, answer="AlertDelivery"),
+        )

@@ -1,0 +1,97 @@
+"""Which alerts are pending, fire and are resolved, from samples and the time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from novacron.monitoring.alerts.promql import History, Labels, Query, Sample
+from novacron.monitoring.alerts.templates import expand
+from novacron.record import Record
+
+SEVERITIES = ("info", "warning", "critical")
+
+
+class Rule(Record):
+    name: str
+    query: Query
+    for_seconds: float
+    labels: dict[str, str]
+    annotations: dict[str, str]
+
+
+class Alert(Record):
+    labels: dict[str, str]
+    """With ``alertname``."""
+    annotations: dict[str, str]
+    state: str
+    """``pending``, ``firing`` or ``resolved``."""
+    since: float
+    resolved_at: float | None = None
+
+    @property
+    def key(self) -> Labels:
+        return frozenset(self.labels.items())
+
+    @property
+    def name(self) -> str:
+        return self.labels["alertname"]
+
+    @property
+    def summary(self) -> str:
+        return self.annotations.get("summary", self.name)
+
+    @property
+    def rank(self) -> int:
+        """In :data:`SEVERITIES`. One of another name is the highest, so that it is not held back."""
+        severity = self.labels.get("severity", "").lower()
+        return SEVERITIES.index(severity if severity in SEVERITIES else "critical")
+
+
+class Evaluation:
+    """The alerts of *rules*, in a process that runs *since* then."""
+
+    def __init__(self, rules: Sequence[Rule], since: float) -> None:
+        self.rules = rules
+        ranges = sorted(pair for rule in rules for pair in rule.query.ranges.items())
+        # Sorted, so that the longest range of each metric stays.
+        self._history = History(dict(ranges), since)
+        self.active: dict[Labels, Alert] = {}
+        self.problems: list[str] = []
+
+    def step(self, now: float, samples: Iterable[Sample]) -> list[Alert]:
+        """Returns the alerts that have begun to fire, or are resolved."""
+        self._history.add(now, samples)
+        active: dict[Labels, Alert] = {}
+        problems = []
+        for rule in self.rules:
+            try:
+                found = rule.query.evaluate(self._history)
+            except ValueError as exc:
+                problems.append(f"{rule.name} cannot be evaluated: {exc}")
+                active |= {key: one for key, one in self.active.items() if one.name == rule.name}
+                continue
+            for labels, value in found.items():
+                alert = self._alert(rule, dict(labels), value, now)
+                active[alert.key] = alert
+        before = self.firing()
+        self.active, self.problems = active, problems
+        after = self.firing()
+        return [alert for key, alert in after.items() if key not in before] + [
+            alert._replace(state="resolved", resolved_at=max(now, alert.since))
+            for key, alert in before.items()
+            if key not in after
+        ]
+
+    def firing(self) -> dict[Labels, Alert]:
+        return {key: alert for key, alert in self.active.items() if alert.state == "firing"}
+
+    def _alert(self, rule: Rule, labels: dict[str, str], value: float, now: float) -> Alert:
+        added, annotations = (
+            {name: expand(text, labels, value) for name, text in templates.items()}
+            for templates in (rule.labels, rule.annotations)
+        )
+        alert = Alert(labels | added | {"alertname": rule.name}, annotations, "pending", now)
+        known = self.active.get(alert.key, alert)
+        since = min(known.since, now)
+        fires = known.state == "firing" or now - since >= rule.for_seconds
+        return alert._replace(since=since, state="firing" if fires else "pending")

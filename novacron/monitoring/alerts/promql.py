@@ -1,0 +1,253 @@
+"""The part of PromQL that alert rules need, over the recent samples of one node."""
+
+from __future__ import annotations
+
+import math
+import operator
+import re
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import pairwise
+from typing import Any
+
+import promql_parser as syntax
+
+Labels = frozenset[tuple[str, str]]
+Sample = tuple[str, Labels, float]
+Vector = dict[Labels, float]
+Points = Sequence[tuple[float, float]]
+"""Times and values, oldest first."""
+
+LONGEST_RANGE = 86400.0
+"""Seconds. Samples are kept in memory."""
+
+
+class History:
+    """Samples of the metrics that *ranges* names, each for so many seconds.
+
+    Args:
+      since: a time at which all counters were 0.
+    """
+
+    def __init__(self, ranges: Mapping[str, float], since: float) -> None:
+        self._ranges = ranges
+        self.now = since
+        self.series: dict[str, dict[Labels, deque[tuple[float, float]]]] = {
+            name: {} for name in ranges
+        }
+
+    def add(self, now: float, samples: Iterable[Sample]) -> None:
+        before, self.now = self.now, now
+        for name, series in self.series.items():
+            for labels, points in list(series.items()):
+                while points and points[0][0] < now - self._ranges[name]:
+                    points.popleft()
+                # Where the clock was set back, what is known lies in the future.
+                if now <= before or not points:
+                    del series[labels]
+        for name, labels, value in samples:
+            if name in self.series:
+                points = self.series[name].setdefault(labels, deque())
+                known = now - self._ranges[name] <= before < now
+                if known and not points and name.endswith(("_total", "_count", "_sum", "_bucket")):
+                    # A counter appears with its first event, which must count as well.
+                    points.append((before, 0.0))
+                points.append((now, value))
+
+
+Evaluate = Callable[[History], Any]
+"""Gives a :data:`Vector` or a float."""
+
+
+def _increase(points: Points, start: float, end: float) -> float | None:
+    """Extrapolated to the edges of the range as Prometheus does, so that thresholds mean the same."""
+    if len(points) < 2:
+        return None
+    grown = sum(new - old if new >= old else new for (_, old), (_, new) in pairwise(points))
+    (first, first_value), (last, _) = points[0], points[-1]
+    sampled = last - first
+    step = sampled / (len(points) - 1)
+    before = min(first - start, sampled * first_value / grown if grown > 0 else math.inf)
+    edges = sum(gap if gap < 1.1 * step else step / 2 for gap in (before, end - last))
+    return grown * (sampled + edges) / sampled
+
+
+def _divide(left: float, right: float) -> float:
+    return left / right if right else left * math.inf
+
+
+_AGGREGATES: dict[str, Callable[[list[float]], float]] = {
+    "sum": sum,
+    "min": min,
+    "max": max,
+    "count": len,
+    "avg": lambda values: sum(values) / len(values),
+}
+_OVER_TIME: dict[str, Callable[[list[float]], float]] = {
+    **{f"{name}_over_time": function for name, function in _AGGREGATES.items()},
+    "changes": lambda values: sum(old != new for old, new in pairwise(values)),
+}
+_ARITHMETIC: dict[str, Callable[[float, float], float]] = {
+    "+": operator.add,
+    "-": operator.sub,
+    "*": operator.mul,
+    "/": _divide,
+}
+_COMPARISONS = {
+    "==": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+class Query:
+    """An expression whose result is a vector.
+
+    Raises:
+      ValueError: *text* is no PromQL, or uses what only Prometheus has.
+    """
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.ranges: dict[str, float] = {}
+        """The metrics that it reads, and how many seconds back."""
+        self.evaluate: Callable[[History], Vector] = self._compile(syntax.parse(text))
+        if not self.ranges:
+            raise ValueError("it names no metric")
+
+    def _compile(self, node: syntax.Expr) -> Evaluate:
+        match node:
+            case syntax.NumberLiteral(val=number):
+                return lambda history: number
+            case syntax.ParenExpr():
+                return self._compile(node.expr)
+            case syntax.VectorSelector():
+                select = self._selector(node, 0.0)
+                return lambda history: {key: found[-1][1] for key, found in select(history).items()}
+            case syntax.Call():
+                return self._call(node)
+            case syntax.AggregateExpr():
+                return self._aggregate(node)
+            case syntax.BinaryExpr():
+                return self._binary(node)
+        raise _unsupported(node.prettify())
+
+    def _selector(
+        self, node: syntax.VectorSelector, seconds: float
+    ) -> Callable[[History], dict[Labels, Points]]:
+        name = node.name
+        if name is None or node.offset or node.at or node.matchers.or_matchers:
+            raise _unsupported(str(node))
+        if seconds > LONGEST_RANGE:
+            raise _unsupported("a range of more than a day")
+        self.ranges[name] = max(seconds, self.ranges.get(name, 0.0))
+        matchers = [_matcher(matcher) for matcher in node.matchers.matchers]
+        return lambda history: {
+            labels: recent
+            for labels, points in history.series[name].items()
+            if all(matches(labels) for matches in matchers)
+            if (recent := [point for point in points if point[0] >= history.now - seconds])
+        }
+
+    def _call(self, node: syntax.Call) -> Evaluate:
+        name = node.func.name
+        if name == "time":
+            return lambda history: history.now
+        if name not in ("rate", "increase", *_OVER_TIME):
+            raise _unsupported(f"{name}()")
+        if not isinstance(over := node.args[0], syntax.MatrixSelector):
+            raise _unsupported("a subquery")
+        seconds = over.range.total_seconds()
+        select = self._selector(over.vector_selector, seconds)
+
+        def evaluate(history: History) -> Vector:
+            found = {}
+            for labels, points in select(history).items():
+                if name in _OVER_TIME:
+                    found[labels] = float(_OVER_TIME[name]([value for _, value in points]))
+                elif (grown := _increase(points, history.now - seconds, history.now)) is not None:
+                    found[labels] = grown / seconds if name == "rate" else grown
+            return found
+
+        return evaluate
+
+    def _aggregate(self, node: syntax.AggregateExpr) -> Evaluate:
+        function, modifier = _AGGREGATES.get(str(node.op)), node.modifier
+        if function is None:
+            raise _unsupported(f"{node.op}()")
+        inner = self._compile(node.expr)
+        by = modifier is None or modifier.type == syntax.AggModifierType.By
+        group = _projection(modifier.labels if modifier else (), keep=by)
+
+        def evaluate(history: History) -> Vector:
+            groups: dict[Labels, list[float]] = {}
+            for labels, value in inner(history).items():
+                groups.setdefault(group(labels), []).append(value)
+            return {labels: float(function(values)) for labels, values in groups.items()}
+
+        return evaluate
+
+    def _binary(self, node: syntax.BinaryExpr) -> Evaluate:
+        name, modifier = str(node.op), node.modifier
+        left, right = self._compile(node.lhs), self._compile(node.rhs)
+        matching = modifier.matching if modifier else None
+        on = matching is not None and matching.type == syntax.LabelModifierType.Include
+        key = _projection(matching.labels if matching else (), keep=on)
+        if name in ("and", "or", "unless"):
+            return lambda history: _of_sets(name, left(history), right(history), key)
+        if name not in (*_ARITHMETIC, *_COMPARISONS):
+            raise _unsupported(name)
+        one_to_one = syntax.VectorMatchCardinality.OneToOne
+        if modifier and (modifier.return_bool or modifier.card != one_to_one):
+            raise _unsupported("bool, group_left or group_right")
+        return lambda history: _of_values(name, left(history), right(history), key)
+
+
+def _of_sets(name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]) -> Vector:
+    if name == "or":
+        return left | _of_sets("unless", right, left, key)
+    keys, wanted = set(map(key, right)), name == "and"
+    return {labels: value for labels, value in left.items() if (key(labels) in keys) == wanted}
+
+
+def _of_values(
+    name: str, left: Vector | float, right: Vector | float, key: Callable[[Labels], Labels]
+) -> Vector | float:
+    """Raises ValueError: several series match one."""
+    if not isinstance(left, dict):
+        if not isinstance(right, dict):
+            return _ARITHMETIC[name](left, right)
+        pairs = {labels: (left, value) for labels, value in right.items()}
+    elif not isinstance(right, dict):
+        pairs = {labels: (value, right) for labels, value in left.items()}
+    else:
+        ours, theirs = ({key(labels): side[labels] for labels in side} for side in (left, right))
+        if len(ours) < len(left) or len(theirs) < len(right):
+            raise ValueError(f"several series on one side of {name} match the same labels")
+        pairs = {labels: (ours[labels], theirs[labels]) for labels in ours if labels in theirs}
+    if name in _ARITHMETIC:
+        return {labels: _ARITHMETIC[name](*pair) for labels, pair in pairs.items()}
+    kept = 0 if isinstance(left, dict) else 1
+    return {labels: pair[kept] for labels, pair in pairs.items() if _COMPARISONS[name](*pair)}
+
+
+def _projection(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
+    return lambda labels: frozenset(pair for pair in labels if (pair[0] in names) == keep)
+
+
+def _matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
+    name, kinds = matcher.name, syntax.MatchOp
+    literal = matcher.op in (kinds.Equal, kinds.NotEqual)
+    wanted = matcher.op in (kinds.Equal, kinds.Re)
+    try:
+        pattern = re.compile(re.escape(matcher.value) if literal else matcher.value)
+    except re.error:
+        raise _unsupported(str(matcher)) from None
+    return lambda labels: bool(pattern.fullmatch(dict(labels).get(name, ""))) == wanted
+
+
+def _unsupported(what: str) -> ValueError:
+    return ValueError(f"only Prometheus evaluates {what}")

@@ -1,0 +1,222 @@
+"""Where alerts are sent: a webhook, a mail server, Alertmanagers."""
+
+from __future__ import annotations
+
+import hashlib
+import html
+import json
+import logging
+import math
+import smtplib
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from email.message import EmailMessage
+from email.utils import formatdate, make_msgid
+from functools import partial
+from typing import ClassVar
+
+import trio
+
+from novacron import observe
+from novacron.component import JsonObject
+from novacron.config.schema import MonitoringSettings
+from novacron.errors import NovaCronError
+from novacron.log.formatters import timestamp
+from novacron.monitoring import posting
+from novacron.monitoring.alerts.core import SEVERITIES, Alert
+from novacron.monitoring.alerts.promql import Labels
+
+log = logging.getLogger("novacron.alerts")
+
+MAX_UNSENT = 1000
+"""Changes that wait for a receiver that is away; older ones are dropped."""
+RESEND = 60.0
+"""Seconds after which an Alertmanager is told again, as Prometheus does it."""
+
+_deliveries = observe.Counter(
+    "novacron_alert_deliveries_total",
+    "Messages about alerts, by kind of receiver and outcome: sent, failed.",
+    ("receiver", "outcome"),
+)
+
+
+class Receiver(ABC):
+    """Keeps what it could not deliver for the next time."""
+
+    kind: ClassVar[str]
+
+    def __init__(self, settings: MonitoringSettings, node: str, target: str) -> None:
+        self._settings = settings
+        self._node = node
+        self._target = target
+        self._repeat = settings.alerts.repeat
+        self._least = SEVERITIES.index(settings.alerts.min_severity)
+        self._unsent: dict[Labels, Alert] = {}
+        self._told = -math.inf
+        self._sent_at: float | None = None
+        self._failure = ""
+
+    def view(self) -> JsonObject:
+        return {
+            "kind": self.kind,
+            "target": self._target,
+            "sent_at": self._sent_at,
+            "error": self._failure,
+        }
+
+    async def update(self, changed: Sequence[Alert], firing: Mapping[Labels, Alert]) -> None:
+        """Send what has *changed* with all that is *firing*, if there is news or a reminder is due."""
+        self._unsent |= {alert.key: alert for alert in changed if alert.rank >= self._least}
+        self._unsent = dict(list(self._unsent.items())[-MAX_UNSENT:])
+        alerts = [one for one in {**self._unsent, **firing}.values() if one.rank >= self._least]
+        due = self._unsent or trio.current_time() >= self._told + self._repeat
+        if alerts and due and await self.send(alerts):
+            self._unsent, self._told = {}, trio.current_time()
+
+    async def send(self, alerts: Sequence[Alert]) -> bool:
+        """Whether they were taken."""
+        try:
+            await self._send(alerts)
+        except NovaCronError as exc:
+            if str(exc) != self._failure:
+                log.warning("alerts are not delivered: %s", exc)
+            self._failure = str(exc)
+        else:
+            self._sent_at, self._failure = time.time(), ""
+        _deliveries.inc(self.kind, "failed" if self._failure else "sent")
+        return not self._failure
+
+    @abstractmethod
+    async def _send(self, alerts: Sequence[Alert]) -> None: ...
+
+    def _record(self, alert: Alert, ends_at: str) -> JsonObject:
+        return {
+            # A rule may have summed the node's name away, and each node's alert is its own.
+            "labels": {"instance": self._node} | alert.labels,
+            "annotations": alert.annotations,
+            "startsAt": timestamp(alert.since),
+            "endsAt": ends_at if alert.resolved_at is None else timestamp(alert.resolved_at),
+        }
+
+
+class Webhook(Receiver):
+    """Posts what Alertmanager's own webhooks get, and ``text``, which chats show."""
+
+    kind = "webhook"
+
+    def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
+        self._endpoint = _endpoint(settings, url, "webhook")
+        super().__init__(settings, node, self._endpoint.name)
+
+    async def _send(self, alerts: Sequence[Alert]) -> None:
+        records = []
+        for alert in alerts:
+            record = self._record(alert, "0001-01-01T00:00:00Z")
+            digest = hashlib.sha256(json.dumps(record["labels"], sort_keys=True).encode())
+            more = {"status": alert.state, "fingerprint": digest.hexdigest()[:16]}
+            records.append(record | more | {"generatorURL": ""})
+
+        def common(field: str) -> dict[str, str]:
+            return dict(set.intersection(*(set(one[field].items()) for one in records)))
+
+        message = {
+            "version": "4",
+            "receiver": "novacron",
+            "status": "firing" if any(one.state == "firing" for one in alerts) else "resolved",
+            "groupKey": self._node,
+            "groupLabels": {"instance": self._node},
+            "commonLabels": common("labels"),
+            "commonAnnotations": common("annotations"),
+            "externalURL": "",
+            "truncatedAlerts": 0,
+            "alerts": records,
+            "text": html.escape("\n".join(map(_headline, alerts)), quote=False),
+        }
+        await self._endpoint.post(json.dumps(message).encode(), "application/json")
+
+
+class Alertmanager(Receiver):
+    """Gets every severity, since it routes by itself, and forgets what is not said again."""
+
+    kind = "alertmanager"
+
+    def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
+        self._endpoint = _endpoint(settings, url, "alertmanagers", "/api/v2/alerts")
+        super().__init__(settings, node, self._endpoint.name)
+        self._repeat, self._least = RESEND, 0
+
+    async def _send(self, alerts: Sequence[Alert]) -> None:
+        until = timestamp(time.time() + 4 * max(RESEND, self._settings.alerts.interval))
+        body = json.dumps([self._record(alert, until) for alert in alerts])
+        await self._endpoint.post(body.encode(), "application/json")
+
+
+class Mail(Receiver):
+    kind = "mail"
+
+    async def _send(self, alerts: Sequence[Alert]) -> None:
+        server, key = self._settings.alerts.mail.server, "monitoring.alerts.mail.server"
+        await posting.deliver(partial(self._submit, alerts), str(server), key)
+
+    def _message(self, alerts: Sequence[Alert]) -> EmailMessage:
+        mail, message = self._settings.alerts.mail, EmailMessage()
+        more = f" (and {len(alerts) - 1} more)" if alerts[1:] else ""
+        message["Subject"] = _headline(alerts[0])[:200] + more
+        message["From"] = mail.sender or f"novacron@{self._node}"
+        message["To"] = ", ".join(mail.to)
+        message["Date"] = formatdate()
+        message["Message-ID"] = make_msgid(domain=self._node)
+        message["Auto-Submitted"] = "auto-generated"
+        lines = []
+        for alert in alerts:
+            facts = {**alert.annotations, "since": timestamp(alert.since), **alert.labels}
+            facts.pop("summary", None)
+            lines += [_headline(alert), *(f"  {name}: {text}" for name, text in facts.items()), ""]
+        message.set_content("\n".join(lines), cte="quoted-printable")
+        return message
+
+    def _submit(self, alerts: Sequence[Alert]) -> None:
+        mail = self._settings.alerts.mail
+        host, _, port = str(mail.server).rpartition(":")
+        tls = None if mail.tls == "off" else posting.tls_context(self._settings.ca_certificate)
+        connect = partial(smtplib.SMTP_SSL, context=tls) if mail.tls == "implicit" else smtplib.SMTP
+        try:
+            with connect(host.strip("[]"), int(port), self._node, timeout=posting.TIMEOUT) as smtp:
+                if mail.tls == "starttls":
+                    smtp.starttls(context=tls)
+                if mail.user and mail.password:
+                    key = "monitoring.alerts.mail.password"
+                    smtp.login(mail.user, posting.secret(mail.password, key))
+                # No failure: the others would get the same mail again and again.
+                for address in smtp.send_message(self._message(alerts)):
+                    log.warning("%s takes no mail for %s", mail.server, address)
+        except smtplib.SMTPAuthenticationError as exc:
+            raise self._refused("it refuses the user or the password", "password") from exc
+        except smtplib.SMTPRecipientsRefused as exc:
+            raise self._refused(f"it takes no mail for {', '.join(exc.recipients)}", "to") from exc
+        except smtplib.SMTPNotSupportedError as exc:
+            raise self._refused(str(exc).rstrip("."), "tls") from exc
+
+    def _refused(self, why: str, key: str) -> NovaCronError:
+        what = f"cannot send to {self._settings.alerts.mail.server}"
+        return posting.DeliveryError(what, why=why, key=f"monitoring.alerts.mail.{key}")
+
+
+def configured(settings: MonitoringSettings, node: str) -> list[Receiver]:
+    alerts = settings.alerts
+    found: list[Receiver] = [Alertmanager(settings, node, url) for url in alerts.alertmanagers]
+    if alerts.webhook:
+        found.append(Webhook(settings, node, alerts.webhook))
+    if alerts.mail.to:
+        found.append(Mail(settings, node, ", ".join(alerts.mail.to)))
+    return found
+
+
+def _endpoint(settings: MonitoringSettings, url: str, key: str, path: str = "") -> posting.Endpoint:
+    login = getattr(settings.alerts, f"{key}_authorization")
+    return posting.Endpoint(url, f"monitoring.alerts.{key}", login, settings.ca_certificate, path)
+
+
+def _headline(alert: Alert) -> str:
+    return " ".join(f"[{alert.state.upper()}] {alert.name}: {alert.summary}".split())

@@ -1,0 +1,83 @@
+"""Files of rules in Prometheus's format. A rule that cannot be used is named, and costs no other one."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from novacron import text
+from novacron.config.documents import DocumentError, plain
+from novacron.config.errors import ConfigUnreadableError
+from novacron.config.files import read_bytes
+from novacron.config.yaml_document import parse_yaml
+from novacron.monitoring.alerts.core import Rule
+from novacron.monitoring.alerts.promql import Query
+from novacron.monitoring.alerts.templates import expand
+
+SHIPPED = Path(__file__).with_name("shipped.yaml")
+"""A link to configs/alerts.yaml, and in the wheel its copy."""
+_KEYS = ("alert", "expr", "for", "labels", "annotations")
+
+
+def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> tuple[list[Rule], list[str]]:
+    """The shipped rules and those of *files*, which replace earlier files' rules of the same name; and
+    what is wrong with them. Blocks on the disk."""
+    rules: list[Rule] = []
+    problems: list[str] = []
+    for path in (SHIPPED, *map(Path, files)):
+        found = []
+        try:
+            entries = _entries(path)
+        except ValueError as exc:
+            problems.append(f"cannot use {path}: {exc} [monitoring.alerts.rule_files]")
+            continue
+        for number, entry in enumerate(entries, 1):
+            try:
+                found.append(_rule(entry))
+            except ValueError as exc:
+                problems.append(f"rule {entry.get('alert') or number} of {path} is left out: {exc}")
+        replaced = {rule.name for rule in found}
+        rules = [rule for rule in rules if rule.name not in replaced] + found
+    for name in ignore:
+        if all(rule.name.lower() != name.lower() for rule in rules):
+            problems.append(f"there is no rule {name} [monitoring.alerts.ignore]")
+        rules = [rule for rule in rules if rule.name.lower() != name.lower()]
+    return rules, problems
+
+
+def _entries(path: Path) -> list[dict[str, Any]]:
+    try:
+        document = plain(parse_yaml(text.decode(read_bytes(path))))
+        return [{**entry} for group in document["groups"] for entry in group["rules"] or ()]
+    except ConfigUnreadableError as exc:
+        raise ValueError(exc.why) from exc
+    except UnicodeError as exc:
+        raise ValueError("it is neither UTF-8 nor UTF-16") from exc
+    except DocumentError as exc:
+        raise ValueError(f"line {exc.line}: {exc.message}") from exc
+    except (KeyError, TypeError) as exc:
+        raise ValueError("it must have a list `groups`, each with a list `rules`") from exc
+
+
+def _rule(entry: dict[str, Any]) -> Rule:
+    if unknown := entry.keys() - _KEYS:
+        raise ValueError(f"it has `{min(unknown)}`, and a node knows {', '.join(_KEYS)}")
+    if not entry.get("alert") or not entry.get("expr"):
+        raise ValueError("it needs `alert` and `expr`")
+    seconds = text.seconds(str(entry.get("for") or "0s"))
+    if seconds is None:
+        raise ValueError("`for` must be a time with its unit, such as 5m")
+    labels, annotations = _templates(entry, "labels"), _templates(entry, "annotations")
+    return Rule(str(entry["alert"]), Query(str(entry["expr"])), seconds, labels, annotations)
+
+
+def _templates(entry: dict[str, Any], key: str) -> dict[str, str]:
+    found = entry.get(key) or {}
+    if not isinstance(found, dict) or not all(re.fullmatch(r"(?a)(?!\d)\w+", one) for one in found):
+        raise ValueError(f"`{key}` must map names of letters, digits and _ to texts")
+    templates = {name: str(value) for name, value in found.items()}
+    for template in templates.values():
+        expand(template, {}, 0.0)
+    return templates

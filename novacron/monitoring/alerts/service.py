@@ -1,0 +1,127 @@
+"""Evaluates the rules again and again, and tells the log and the receivers what changes."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.config.schema import MonitoringSettings
+from novacron.errors import ConflictError, MonitoringError
+from novacron.monitoring import exposition
+from novacron.monitoring.alerts import receivers, rules
+from novacron.monitoring.alerts.core import Alert, Evaluation
+from novacron.monitoring.series import Series
+
+log = logging.getLogger("novacron.alerts")
+
+
+class NoReceiverError(MonitoringError, ConflictError):
+    """Delivery is to be tested, and the configuration names nobody to deliver to."""
+
+    code = "monitoring.no_receiver"
+
+
+class Alerting:
+    """The alerts of the *node* that runs *since* then. To make it blocks on the disk."""
+
+    def __init__(
+        self,
+        settings: MonitoringSettings,
+        node: str,
+        since: float,
+        series: Callable[[], list[Series]],
+    ) -> None:
+        self._interval = settings.alerts.interval
+        self._node = node
+        self._series = series
+        found, self.problems = rules.load(settings.alerts.rule_files, settings.alerts.ignore)
+        self._evaluation = Evaluation(found, since)
+        self._metrics = {name for rule in found for name in rule.query.ranges}
+        self._receivers = receivers.configured(settings, node)
+        self._evaluated = trio.Event()
+        self._evaluated_at = since
+
+    async def run(self) -> None:
+        while True:
+            changed = await self.evaluate()
+            async with trio.open_nursery() as nursery:
+                for receiver in self._receivers:
+                    nursery.start_soon(receiver.update, changed, self._evaluation.firing())
+                await trio.sleep(self._interval)
+
+    async def evaluate(self) -> list[Alert]:
+        """Returns the alerts that have changed."""
+        now = time.time()
+        changed = await trio.to_thread.run_sync(self._step, now, self._series())
+        self._evaluated_at = now
+        self._evaluated.set()
+        for alert in changed:
+            level = logging.WARNING if alert.state == "firing" and alert.rank else logging.INFO
+            log.log(level, "%s: %s", alert.state, alert.summary, extra={"alert": alert.name})
+        return changed
+
+    def _step(self, now: float, series: list[Series]) -> list[Alert]:
+        # What a Prometheus that scrapes this node would add.
+        target = frozenset({("job", "novacron"), ("instance", self._node)})
+        samples = [
+            (sample.name, target.union(sample.labels.items()), float(sample.value))
+            for family in exposition.registry_of(series).collect()
+            for sample in family.samples
+            if sample.name in self._metrics
+        ]
+        return self._evaluation.step(now, [*samples, ("up", target, 1.0)])
+
+    async def view(self) -> JsonObject:
+        await self._evaluated.wait()
+        active = self._evaluation.active.values()
+        return {
+            "alerts": [
+                {
+                    "name": alert.name,
+                    "state": alert.state,
+                    "severity": alert.labels.get("severity", ""),
+                    "since": alert.since,
+                    "summary": alert.summary,
+                    "description": alert.annotations.get("description", ""),
+                    "runbook": alert.annotations.get("runbook", ""),
+                    "labels": alert.labels,
+                }
+                for alert in sorted(active, key=lambda one: (one.state, -one.rank, one.since))
+            ],
+            "evaluated_at": self._evaluated_at,
+            "receivers": [receiver.view() for receiver in self._receivers],
+            "problems": self.problems + self._evaluation.problems,
+        }
+
+    def rules(self) -> JsonObject:
+        return {
+            "rules": [
+                {
+                    "name": rule.name,
+                    "severity": rule.labels.get("severity", ""),
+                    "expression": rule.query.text,
+                    "for_seconds": rule.for_seconds,
+                }
+                for rule in self._evaluation.rules
+            ]
+        }
+
+    async def test(self, caller: str) -> JsonObject:
+        """Send an alert that means nothing to each receiver. Raises NoReceiverError."""
+        if not self._receivers:
+            raise NoReceiverError(
+                "cannot send a test alert",
+                why="no receiver is configured",
+                remedy="set monitoring.alerts.webhook, .alertmanagers or .mail, and restart the node",
+            )
+        labels = {"alertname": "NovaCronTest", "severity": "warning", "job": "novacron"}
+        summary = f"{caller} tests the alerts of {self._node}; nothing is wrong"
+        alert = Alert(labels, {"summary": summary}, "firing", time.time())
+        async with trio.open_nursery() as nursery:
+            for receiver in self._receivers:
+                nursery.start_soon(receiver.send, [alert])
+        return {"receivers": [receiver.view() for receiver in self._receivers]}

@@ -1,0 +1,47 @@
+"""The part of Prometheus's templates that annotations need: labels, and the value in a few forms."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+
+
+def _scaled(value: float, base: int, prefixes: Sequence[str]) -> str:
+    power = 0
+    while base <= abs(value) < math.inf and power + 1 < len(prefixes):
+        value, power = value / base, power + 1
+    return f"{value:.4g}{prefixes[power]}"
+
+
+def _duration(value: float) -> str:
+    if not 60 <= abs(value) < math.inf:
+        return f"{value:.4g}s"
+    whole = int(abs(value))
+    text = f"{whole // 86400}d {whole // 3600 % 24}h {whole // 60 % 60}m {whole % 60}s"
+    return "-" * (value < 0) + text.removeprefix("0d ").removeprefix("0h ")
+
+
+_FORMS: dict[str, Callable[[float], str]] = {
+    "": lambda value: repr(value).removesuffix(".0"),
+    "humanize": lambda value: _scaled(value, 1000, ("", *"kMGTP")),
+    "humanize1024": lambda value: _scaled(value, 1024, ("", "ki", "Mi", "Gi", "Ti", "Pi")),
+    "humanizePercentage": lambda value: f"{value * 100:.4g}%",
+    "humanizeDuration": _duration,
+}
+
+
+def expand(template: str, labels: Mapping[str, str], value: float) -> str:
+    """Raises ValueError: it uses what only Prometheus has."""
+
+    def replace(action: re.Match[str]) -> str:
+        subject, _, form = (part.strip() for part in action[1].partition("|"))
+        if (label := re.fullmatch(r"\$labels\.(\w+)", subject)) and not form:
+            return labels.get(label[1], "")
+        if subject == "$value" and form in _FORMS:
+            return _FORMS[form](value)
+        if subject == "$value" and (spec := re.fullmatch(r'printf "%(\.\d[fg])"', form)):
+            return format(value, spec[1])
+        raise ValueError(f"only Prometheus expands {action[0]}")
+
+    return re.sub(r"(?s)\{\{(.*?)\}\}", replace, template)

@@ -1,0 +1,147 @@
+"""Spans to a collector, by OTLP over HTTP. Imported after READY, and only where one is configured."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+
+import trio
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
+from opentelemetry.proto.trace.v1.trace_pb2 import Status
+
+from novacron import __version__, observe
+from novacron.component import JsonObject
+from novacron.config.schema import MonitoringSettings
+from novacron.environment import Identity
+from novacron.errors import NovaCronError
+from novacron.log.redaction import mask
+from novacron.monitoring.posting import Endpoint, RejectedError
+from novacron.spans import Span, Value
+
+log = logging.getLogger("novacron.tracing")
+
+INTERVAL = 1.0
+"""Seconds between two deliveries; doubled up to :data:`LONGEST_PAUSE` while they fail."""
+LONGEST_PAUSE = 30.0
+BATCH = 512
+MAX_TEXT = 512
+"""Characters of a name or an attribute."""
+
+
+class Exporter:
+    """Sends the spans in *waiting*, oldest first, takes them out, and counts them in *outcomes*."""
+
+    def __init__(
+        self,
+        settings: MonitoringSettings,
+        identity: Identity,
+        waiting: list[Span],
+        outcomes: observe.Counter,
+    ) -> None:
+        tracing = settings.tracing
+        assert tracing.endpoint is not None
+        self._endpoint = Endpoint(
+            tracing.endpoint,
+            "monitoring.tracing.endpoint",
+            tracing.endpoint_authorization,
+            settings.ca_certificate,
+            "/v1/traces",
+        )
+        self._resource = {
+            "service.name": "novacron",
+            "service.version": __version__,
+            "service.instance.id": identity.node_id,
+            "host.name": identity.node_name,
+        }
+        self._waiting = waiting
+        self._outcomes = outcomes
+        self._turn = trio.Lock()
+        self.failure = ""
+        """Why the last delivery failed."""
+
+    async def run(self) -> None:
+        pause = INTERVAL
+        while True:
+            await self.flush()
+            pause = min(LONGEST_PAUSE, 2 * pause) if self.failure else INTERVAL
+            await trio.sleep(pause)
+
+    async def flush(self) -> None:
+        async with self._turn:
+            # Not until none waits: a busy node would send them one by one.
+            for _ in range(0, len(self._waiting), BATCH):
+                batch, outcome = self._waiting[:BATCH], "sent"
+                body = await trio.to_thread.run_sync(_encode, batch, self._resource)
+                try:
+                    await self._endpoint.post(body, "application/x-protobuf")
+                    self.failure = ""
+                except NovaCronError as exc:
+                    if str(exc) != self.failure:
+                        log.warning("spans are not delivered: %s", exc)
+                    self.failure, outcome = str(exc), "dropped"
+                    if not isinstance(exc, RejectedError):
+                        return
+                del self._waiting[: len(batch)]
+                self._outcomes.inc(outcome, by=len(batch))
+
+
+def trace_boot(report: JsonObject, seconds: float) -> None:
+    """Record a boot of so many *seconds* from its report: nothing could while it ran."""
+    boot = Span("boot", b"")
+    boot.sampled, boot.started_at = True, report["started"]
+    boot.note(boot_id=report["boot_id"])
+
+    def past(name: str, parent: Span, step: JsonObject) -> Span:
+        span = Span(name, parent.context)
+        span.started_at = boot.started_at + step["start"]
+        error = step["error"]["what"] if step.get("error") else ""
+        span.end(error, boot.started_at + (seconds if step["end"] is None else step["end"]))
+        return span
+
+    steps = (*report["prelude"], *report["phases"])
+    phases = {step["name"]: past(f"boot {step['name']}", boot, step) for step in steps}
+    for component in report["components"]:
+        for attempt in component["attempts"]:
+            past(f"start {component['name']}", phases[component["phase"]], attempt)
+    boot.end(at=boot.started_at + seconds)
+
+
+def _encode(batch: Sequence[Span], resource: Mapping[str, Value]) -> bytes:
+    request = ExportTraceServiceRequest()
+    of_node = request.resource_spans.add(resource={"attributes": _attributes(resource)})
+    encoded = of_node.scope_spans.add(scope={"name": "novacron", "version": __version__}).spans
+    for span in batch:
+        assert span.ended_at is not None
+        failed = Status(code=Status.STATUS_CODE_ERROR, message=_text(span.error))
+        encoded.add(
+            trace_id=span.trace_id,
+            span_id=span.id,
+            parent_span_id=span.parent_id,
+            name=_text(span.name),
+            kind=f"SPAN_KIND_{span.kind.upper()}",
+            start_time_unix_nano=int(span.started_at * 1e9),
+            end_time_unix_nano=int(span.ended_at * 1e9),
+            attributes=_attributes(span.attributes),
+            status=failed if span.error else None,
+        )
+    return bytes(request.SerializeToString())
+
+
+def _attributes(values: Mapping[str, Value]) -> list[KeyValue]:
+    return [KeyValue(key=key, value=_value(value)) for key, value in values.items()]
+
+
+def _value(value: Value) -> AnyValue:
+    if isinstance(value, str):
+        return AnyValue(string_value=_text(value))
+    if isinstance(value, bool):
+        return AnyValue(bool_value=value)
+    if isinstance(value, int) and value.bit_length() < 64:
+        return AnyValue(int_value=value)
+    return AnyValue(double_value=value)
+
+
+def _text(text: str) -> str:
+    # A file's name need not be UTF-8, which protobuf demands.
+    return mask(text)[:MAX_TEXT].encode(errors="backslashreplace").decode()

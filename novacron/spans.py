@@ -1,0 +1,114 @@
+"""Spans that every layer may record; who exports them is nobody's business here.
+
+Until :func:`record` is called, which a configured endpoint does, no span is made. The current span
+follows a Trio task into those that it starts, and into worker threads. It counts only until it ends:
+a session or a guest that a call has started outlives the call, and does not belong to its trace.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context, ContextVar, copy_context
+
+Value = str | int | float | bool
+
+CONTEXT_BYTES = 25
+"""What names a span to another process, as in W3C Trace Context: trace id (16), span id (8), flags (1)."""
+_TRACEPARENT = rb"(?!ff)[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(?:-.*)?"
+
+_current: ContextVar[Span | None] = ContextVar("span", default=None)
+_sink: Callable[[Span], None] | None = None
+_ratio = 1.0
+UNTRACED = nullcontext()
+
+
+class Span:
+    """Something that takes time. With ``with`` it is the current one, and ends with the block.
+
+    Args:
+      parent: the :attr:`context` of another span; anything else begins a trace.
+      kind: ``internal``, ``server`` or ``client``.
+    """
+
+    def __init__(self, name: str, parent: bytes, kind: str = "internal") -> None:
+        self.name = name
+        self.kind = kind
+        self.id = os.urandom(8)
+        if len(parent) == CONTEXT_BYTES and any(parent[:16]) and any(parent[16:24]):
+            self.trace_id, self.parent_id = parent[:16], parent[16:24]
+            self.sampled = bool(parent[24] & 1)
+        else:
+            self.trace_id, self.parent_id = os.urandom(16), b""
+            self.sampled = int.from_bytes(self.trace_id) < _ratio * 2**128
+        self.attributes: dict[str, Value] = {}
+        self.error = ""
+        self.started_at = time.time()
+        self.ended_at: float | None = None
+
+    @property
+    def context(self) -> bytes:
+        return self.trace_id + self.id + bytes([self.sampled])
+
+    def note(self, **attributes: Value) -> None:
+        """Add attributes for which OpenTelemetry has no names."""
+        self.attributes.update({f"novacron.{name}": value for name, value in attributes.items()})
+
+    def end(self, error: str = "", at: float | None = None) -> None:
+        """Harmless when repeated."""
+        if self.ended_at is None:
+            self.ended_at = max(self.started_at, time.time() if at is None else at)
+            self.error = self.error or error
+            if self.sampled and _sink is not None:
+                _sink(self)
+
+    def __enter__(self) -> Span:
+        self._outer = _current.set(self)
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        _current.reset(self._outer)
+        # Only our own errors are known to hold no secret. To be cancelled is no error.
+        failed = isinstance(error, Exception)
+        self.end(getattr(error, "what", type(error).__name__) if failed else "")
+
+
+def record(sink: Callable[[Span], None] | None, ratio: float = 1.0) -> None:
+    """Give spans that end to *sink*, for that share of the traces that begin here. None: make none."""
+    global _sink, _ratio
+    _sink, _ratio = sink, ratio
+
+
+def current() -> Span | None:
+    span = _current.get()
+    return span if span is not None and span.ended_at is None else None
+
+
+def begin(name: str, kind: str = "internal", parent: bytes | None = None) -> Span | None:
+    """A span below *parent*, by default below the current one; None while nothing is recorded."""
+    if _sink is None:
+        return None
+    if parent is None:
+        parent = outer.context if (outer := current()) else b""
+    return Span(name, parent, kind)
+
+
+def part(name: str, kind: str = "internal") -> AbstractContextManager[Span | None]:
+    """A span for what is worth one only within a trace, as requests between nodes are."""
+    return Span(name, outer.context, kind) if (outer := current()) else UNTRACED
+
+
+def within(span: Span | None) -> Context:
+    """A context in which *span* is current: tasks that its ``run`` starts belong to that."""
+    context = copy_context()
+    context.run(_current.set, span)
+    return context
+
+
+def parent_in(traceparent: bytes | None) -> bytes:
+    """The context in that header. One that is malformed is ignored, as W3C asks."""
+    found = re.fullmatch(_TRACEPARENT, traceparent) if traceparent else None
+    return bytes.fromhex(b"".join(found.groups()).decode()) if found else b""

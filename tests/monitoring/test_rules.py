@@ -1,0 +1,184 @@
+"""A node and Prometheus make the same of the same rules."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+
+import promql_parser
+import pytest
+
+from novacron.monitoring.alerts.core import Evaluation
+from novacron.monitoring.alerts.rules import SHIPPED, load
+
+# No range is a multiple of it: releases of Prometheus differ on samples at a range's very edge.
+STEP = 47
+TIMES = range(0, 300 * STEP, STEP)
+TROUBLE = range(20 * STEP, 120 * STEP)
+
+
+def gauge(well: float, ill: float) -> list[float]:
+    return [ill if now in TROUBLE else well for now in TIMES]
+
+
+def counter(each_step: float) -> list[float]:
+    """Grows during the trouble, and is reset after it."""
+    return [each_step * (now - TROUBLE.start) // STEP if now in TROUBLE else 0 for now in TIMES]
+
+
+SERIES = {
+    "up": gauge(1, 0),
+    "process_start_time_seconds": counter(1),
+    "process_open_fds": gauge(10, 900),
+    "process_max_fds": gauge(1024, 1024),
+    "process_resident_memory_bytes": gauge(1e8, 3e9),
+    'novacron_node_state{state="degraded"}': gauge(0, 1),
+    'novacron_node_state{state="failed"}': gauge(0, 1),
+    'novacron_node_state{state="ready"}': gauge(1, 0),
+    'novacron_cluster_nodes{status="unknown"}': gauge(0, 2),
+    'novacron_cluster_nodes{status="older"}': gauge(0, 1),
+    'novacron_component_state{component="cache",state="failed"}': gauge(0, 1),
+    'novacron_component_health{component="cache",state="unhealthy"}': gauge(0, 1),
+    'novacron_component_restorations_total{component="cache"}': counter(1),
+    'novacron_component_retries_total{component="cache"}': gauge(0, 2),
+    "novacron_state_votes": gauge(1, 0),
+    "novacron_boot_seconds": gauge(0.5, 27.31),
+    "novacron_trio_loop_lag_seconds": gauge(0.001, 0.8),
+    "novacron_trio_threads_waiting": gauge(0, 3),
+    'novacron_http_requests_total{listener="api",status="500"}': counter(3),
+    'novacron_http_requests_total{listener="api",status="503"}': counter(3),
+    'novacron_http_requests_total{listener="api",status="200"}': list(TIMES),
+    'novacron_api_denied_total{reason="rate"}': counter(20),
+    "novacron_audit_anchor_conflicts_total": gauge(0, 1),
+    "novacron_metrics_dropped_series": gauge(0, 7),
+    'novacron_dwcp_transfers_ended_total{result="failed"}': counter(1),
+    'novacron_dwcp_transfers{state="moving"}': gauge(0, 2),
+    "novacron_dwcp_bytes_total": [min(now, 2000) for now in TIMES],
+    "novacron_dwcp_bad_frames_total": counter(1),
+    "novacron_dwcp_streams_lost_total": counter(30),
+    'novacron_vm_down{vm="web"}': gauge(0, 1),
+    'novacron_vm_crash_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
+    'novacron_vm_takeover_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
+    'novacron_pool_free_bytes{pool="local"}': gauge(500, 31),
+    'novacron_pool_size_bytes{pool="local"}': gauge(900, 900),
+    'novacron_vm_moves_total{result="failed"}': counter(1),
+    'novacron_vm_replica_timestamp_seconds{vm="web"}': [900 if t in TROUBLE else t for t in TIMES],
+    'novacron_vm_replica_timestamp_seconds{vm="db"}': [0 if t in TROUBLE else t for t in TIMES],
+    'novacron_vm_replica_interval_seconds{vm="web"}': gauge(300, 300),
+    'novacron_vm_replica_interval_seconds{vm="db"}': gauge(60, 60),
+    "novacron_database_away": gauge(0, 1),
+    "novacron_certificate_expiry_timestamp_seconds": gauge(9e6, 2e5),
+    'novacron_alert_deliveries_total{receiver="mail",outcome="failed"}': counter(1),
+    'novacron_trace_spans_total{outcome="dropped"}': counter(100),
+}
+OWN = (
+    "0.9 > avg_over_time(up[10m])",
+    'count without (state) (novacron_node_state{state!="ready"} != 0) >= 2',
+    'max(rate(novacron_http_requests_total{status!~"2.."}[5m])) * 1e6 + 1 > 1',
+    "novacron_pool_free_bytes and on (job) up <= 0",
+    "novacron_vm_down > 0 or ignoring (vm) up == 0 or process_open_fds > 10",
+    "novacron_pool_free_bytes < on (instance) process_open_fds",
+)
+
+
+def rule_file(directory: Path, *rules: dict, encoding: str = "utf-8") -> str:
+    path = directory / "own.yaml"
+    text = json.dumps({"groups": [{"name": "own", "rules": rules}]}, indent=1)
+    path.write_text(text, encoding, newline="\r\n")
+    return str(path)
+
+
+def test_each_rule_fires_in_trouble_alone_and_promtool_agrees_on_when_and_what(
+    tmp_path: Path,
+) -> None:
+    notes = {"summary": '{{ $value | printf "%.3f" }}'}
+    own = [{"alert": f"Own{n}", "expr": expr, "annotations": notes} for n, expr in enumerate(OWN)]
+    file = rule_file(tmp_path, *own)
+    rules, problems = load([file])
+    assert not problems
+    series, inputs = [], []
+    for written, values in SERIES.items():
+        selector = promql_parser.parse(written)
+        labels = {one.name: one.value for one in selector.matchers.matchers}
+        labels |= {"job": "novacron", "instance": "node-a"}
+        series.append((selector.name, frozenset(labels.items()), values))
+        inner = ",".join(f'{name}="{value}"' for name, value in labels.items())
+        inputs.append(
+            {"series": f"{selector.name}{{{inner}}}", "values": " ".join(map(str, values))}
+        )
+
+    evaluation, changes, expected = Evaluation(rules, 0), [], []
+    for index, now in enumerate(TIMES):
+        samples = [(name, labels, float(values[index])) for name, labels, values in series]
+        changes += evaluation.step(float(now), samples)
+        assert now >= TROUBLE.start or not changes
+        for rule in rules:
+            alerts = [
+                {"exp_labels": alert.labels, "exp_annotations": alert.annotations}
+                for alert in evaluation.firing().values()
+                if alert.name == rule.name
+            ]
+            expected.append({"eval_time": f"{now}s", "alertname": rule.name, "exp_alerts": alerts})
+    assert {(alert.name, alert.state) for alert in changes} == {
+        (rule.name, state) for rule in rules for state in ("firing", "resolved")
+    }
+    assert not evaluation.active
+
+    case = {"interval": f"{STEP}s", "input_series": inputs, "alert_rule_test": expected}
+    suite = {"rule_files": [str(SHIPPED), file], "evaluation_interval": f"{STEP}s", "tests": [case]}
+    (tmp_path / "suite.yaml").write_text(json.dumps(suite))
+    command = ["promtool", "test", "rules", tmp_path / "suite.yaml"]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 0, (done.stdout + done.stderr)[:3000]
+
+
+def test_the_first_event_of_a_counter_counts_and_a_clock_that_is_set_back_invents_none() -> None:
+    evaluation = Evaluation(load()[0], 1000.0)
+    failed = [("novacron_vm_moves_total", frozenset({("result", "failed")}), 1.0)]
+    assert [alert.name for alert in evaluation.step(1030.0, failed)] == ["NovaCronMovesFailed"]
+    assert [alert.state for alert in evaluation.step(500.0, failed)] == ["resolved"]
+    assert not evaluation.step(530.0, failed)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -> None:
+    file = rule_file(tmp_path, {"alert": "NovaCronBootSlow", "expr": "up"}, encoding=encoding)
+    rules, problems = load([file], ["novacronvmdown", "Misspelt"])
+    assert [rule.query.text for rule in rules if rule.name.endswith(("Slow", "VmDown"))] == ["up"]
+    assert problems == ["there is no rule Misspelt [monitoring.alerts.ignore]"]
+
+
+@pytest.mark.parametrize(
+    ("fault", "said"),
+    [
+        ({"expr": "up >"}, "rule Bad of"),
+        ({"expr": ""}, "it needs"),
+        ({"expr": "1 + 1"}, "names no metric"),
+        ({"expr": "absent(up)"}, "only Prometheus evaluates absent()"),
+        ({"expr": "up offset 5m"}, "offset"),
+        ({"expr": "up > bool 1"}, "bool"),
+        ({"expr": "rate(up[2d])"}, "more than a day"),
+        ({"for": 5}, "with its unit"),
+        ({"lables": {}}, "`lables`"),
+        ({"labels": ["a"]}, "must map names"),
+        ({"annotations": {"summary": "{{ range . }}"}}, "only Prometheus expands"),
+    ],
+)
+def test_a_faulty_rule_is_named_and_costs_no_other(tmp_path: Path, fault: dict, said: str) -> None:
+    good = {"alert": "Good", "expr": "up"}
+    rules, [problem] = load([rule_file(tmp_path, good, good | {"alert": "Bad"} | fault)])
+    assert said in problem
+    assert rules[-1].name == "Good"
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [(None, "does not exist"), (b"", "`groups`"), (b"a: [", "line "), (b"a: \xe9", "UTF-8")],
+)
+def test_a_faulty_file_leaves_the_shipped_rules(tmp_path: Path, content: bytes, said: str) -> None:
+    if content is not None:
+        (tmp_path / "own").write_bytes(content)
+    rules, [problem] = load([str(tmp_path / "own")])
+    assert rules
+    assert said in problem
