@@ -36,6 +36,7 @@ COMMANDS = {
     "send": "sending",
     "receive": "sending",
     "transfers": "transfers",
+    "links": "links",
     "dwcp": "dwcp",
     "hde": "hde",
     "mode": "mode",
@@ -57,6 +58,7 @@ COMMANDS = {
     "replica": "replica",
     "node": "capacity",
     "rebalance": "rebalance",
+    "ml": "ml",
     "help": "help",
     "completion": "completion",
 }
@@ -69,6 +71,7 @@ DEFAULT_ACTIONS = {
     "image": "list",
     "task": "list",
     "pool": "list",
+    "ml": "list",
     "replica": "list",
     "node": "capacity",
     "cluster": "status",

@@ -47,6 +47,9 @@ def test_traces_cross_nodes_the_dashboard_has_data_and_a_crash_is_told(
         assert lineage(inbox, "node-a", "start database") == ["node-a boot core", "node-a boot"]
         follow_a_call(inbox, one)
         follow_a_transfer(inbox, one)
+        _, received = span(inbox, name="transfer receiver")
+        log = two.data / "log/novacron.log"
+        wait_until(lambda: f'"trace_id": "{received.trace_id.hex()}"' in log.read_text())
         follow_a_move(inbox, one)
         two.run("vm", "edit", "web", "--replicate", "5m", "--restart", "always")
         for query in dashboard_queries():
@@ -100,8 +103,6 @@ def follow_a_move(inbox: Inbox, node: LocalNode) -> None:
     assert above[-2:] == ["node-a task vm.migrate", "node-a POST /api/v1/vms/{vm}/migrate"]
     _, move = span(inbox, "node-a", name="task vm.migrate")
     assert attributes(move)["novacron.downtime_seconds"] > 0
-    log = node.data / "log/novacron.log"
-    wait_until(lambda: f'"trace_id": "{move.trace_id.hex()}"' in log.read_text())
 
 
 def span(inbox: Inbox, node: str = "", **fields: object) -> tuple[str, Any]:
