@@ -696,7 +696,7 @@ api:
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 3600.
   shutdown_delay: 0.0
 
-# The metrics endpoint.
+# Metrics, traces and alerts.
 monitoring:
   # Address /metrics binds.
   # Accepts text.
@@ -704,3 +704,78 @@ monitoring:
   # Port of /metrics; 0 takes a free one.
   # Accepts a whole number, at least 0 and at most 65535.
   port: 7402
+  # PEM file of authorities that are trusted for the receivers of traces and alerts, besides
+  # those of the operating system.
+  # Accepts text, or null.
+  ca_certificate: null
+
+  # OpenTelemetry spans of boots, requests, tasks, transfers and migrations.
+  tracing:
+    # Collector that takes OTLP over HTTP, such as http://collector:4318. Unset: nothing is
+    # traced.
+    # Accepts an http:// or https:// URL without user and password.
+    endpoint: null
+    # Reference (file:, env:, credential:) to a bearer token, or to the value of an
+    # Authorization header.
+    # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
+    endpoint_authorization: null
+    # Share of the traces that begin at this node which are recorded.
+    # Accepts a number, at least 0 and at most 1.
+    sample_ratio: 1.0
+
+  # Alerts that the node evaluates and sends by itself.
+  alerts:
+    # Whether the node evaluates alert rules.
+    # Accepts true or false.
+    enabled: true
+    # Seconds between two evaluations.
+    # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
+    interval: 30.0
+    # Files of more rules, in Prometheus's format. A rule replaces the shipped one of its name.
+    # Accepts a list in brackets, each text.
+    rule_files: []
+    # Names of rules that are not evaluated.
+    # Accepts a list in brackets, each text.
+    ignore: []
+    # Least severity that is sent to the webhook and by mail.
+    # Accepts one of info, warning, critical.
+    min_severity: warning
+    # Seconds after which the webhook and mail are reminded of what fires.
+    # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
+    repeat: 14400.0
+    # URL that alerts are posted to, or a reference (file:, env:, credential:) to one that is
+    # secret.
+    # Accepts an http:// or https:// URL without user and password, or a reference to one.
+    webhook: null
+    # Reference (file:, env:, credential:) to a bearer token, or to the value of an
+    # Authorization header.
+    # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
+    webhook_authorization: null
+    # URLs of Alertmanagers; each gets all alerts.
+    # Accepts a list in brackets, each text, at most 8 of them.
+    alertmanagers: []
+    # Reference (file:, env:, credential:) to a bearer token, or to the value of an
+    # Authorization header.
+    # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
+    alertmanagers_authorization: null
+
+    # Alerts by mail.
+    mail:
+      # host:port of the SMTP server.
+      # Accepts text, or null.
+      server: null
+      # starttls is usual on port 587, implicit on 465.
+      # Accepts one of starttls, implicit, off.
+      tls: starttls
+      # Addresses of the recipients.
+      # Accepts a list in brackets, each text, at most 50 of them.
+      to: []
+      # Address that mail comes from. Unset: novacron@ and the node's name.
+      # Accepts text, or null.
+      sender: null
+      # User to log in as. Unset: no login.
+      # Accepts text, or null.
+      user: null
+      # Reference (file:, env:, credential:) to the user's password.
+      # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
+      password: null

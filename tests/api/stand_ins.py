@@ -22,6 +22,7 @@ from novacron.component import (
 )
 from novacron.config.schema import MonitoringSettings
 from novacron.errors import NotFoundError
+from novacron.monitoring.alerts.receivers import Webhook
 from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -123,11 +124,17 @@ class IdentityStandIn:
     node_name = "node-a"
 
 
+class WebhookStandIn(Webhook):
+    async def _send(self, alerts: object) -> None:
+        """Sends nothing."""
+
+
 class MonitoringStandIn:
-    """Real rules over no metrics, and nobody to tell."""
+    """Real rules over no metrics."""
 
     async def alerting(self) -> Alerting:
         alerting = Alerting(MonitoringSettings(), "node-a", 0.0, list)
+        alerting._receivers = [WebhookStandIn(MonitoringSettings(), "node-a", "env:HOOK")]
         await alerting.evaluate()
         return alerting
 

@@ -84,6 +84,11 @@ def test_references_are_shown_and_values_in_their_place_are_hidden() -> None:
 def test_every_key_that_names_a_secret_is_marked_as_a_reference() -> None:
     marked = {key.name for key in all_keys().values() if key.reference}
     assert marked == {
+        "monitoring.tracing.endpoint_authorization",
+        "monitoring.alerts.webhook",
+        "monitoring.alerts.webhook_authorization",
+        "monitoring.alerts.alertmanagers_authorization",
+        "monitoring.alerts.mail.password",
         "cache.redis.password",
         "cache.redis.private_key",
         "database.postgresql.password",

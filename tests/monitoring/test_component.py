@@ -174,7 +174,12 @@ async def test_it_can_be_started_again_after_a_stop_and_reports_its_health() -> 
 
 def test_the_constructor_names_its_dependencies_by_type() -> None:
     hints = typing.get_type_hints(Monitoring.__init__)
-    assert list(inspect.signature(Monitoring).parameters) == ["network", "settings", "node"]
+    assert list(inspect.signature(Monitoring).parameters) == [
+        "network",
+        "settings",
+        "node",
+        "identity",
+    ]
     assert hints["network"] is Network
     assert hints["settings"] is MonitoringSettings
 

@@ -35,16 +35,31 @@ class Call:
         self.source: str = client[0] if client else ""
         self.id = secrets.token_hex(8)
         self.scope["state"]["request_id"] = self.id
+        self.route = ""
+        """The template of its path, once the caller is known and within its rate."""
+        parent = spans.parent_in(find_header(scope["headers"], b"traceparent"))
+        self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
         self.caller: Caller | None = None
         """Once the call is let through."""
         self.status: int | None = None
         """Of the answer, once it has begun."""
         self.reading = False
-        self.route = ""
-        """The template of its path, once the caller is known and within its rate."""
-        parent = spans.parent_in(find_header(scope["headers"], b"traceparent"))
-        self.span = spans.begin(self.method, "server", parent)
+
+    async def send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self.status = message["status"]
+            headers = list(message.get("headers", ()))
+            have = {name for name, _ in headers}
+            headers += [pair for pair in SECURITY_HEADERS if pair[0] not in have]
+            if b"x-request-id" not in have:
+                headers.append((b"x-request-id", self.id.encode()))
+            if self.span is not None:
+                headers.append((b"x-trace-id", self.span.trace_id.hex().encode()))
+            message = {**message, "headers": headers}
+        elif self._head and message["type"] == "http.response.body":
+            message = {**message, "body": b""}
+        await self._send(message)
 
     def describe_span(self) -> None:
         if (span := self.span) is None:
@@ -62,21 +77,6 @@ class Call:
         if self.status is not None:
             span.attributes["http.response.status_code"] = self.status
             span.error = f"status {self.status}" if self.status >= 500 else ""
-
-    async def send(self, message: Message) -> None:
-        if message["type"] == "http.response.start":
-            self.status = message["status"]
-            headers = list(message.get("headers", ()))
-            have = {name for name, _ in headers}
-            headers += [pair for pair in SECURITY_HEADERS if pair[0] not in have]
-            if b"x-request-id" not in have:
-                headers.append((b"x-request-id", self.id.encode()))
-            if self.span is not None:
-                headers.append((b"x-trace-id", self.span.trace_id.hex().encode()))
-            message = {**message, "headers": headers}
-        elif self._head and message["type"] == "http.response.body":
-            message = {**message, "body": b""}
-        await self._send(message)
 
 
 def replay(body: bytes, receive: Receive) -> Receive:

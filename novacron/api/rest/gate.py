@@ -136,8 +136,8 @@ class Gate:
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)
         template, action, app = stream or self._route(call, path)
-        call.route = template
         decision = decide(call.principal, action)
+        call.route = template
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
             why = ""

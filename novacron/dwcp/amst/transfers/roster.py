@@ -12,13 +12,28 @@ from novacron.dwcp.amst.transfers.host import Host
 from novacron.dwcp.amst.transfers.receiving import Incoming
 from novacron.dwcp.amst.transfers.sending import Outgoing
 from novacron.dwcp.amst.transfers.store import OutgoingRecord
-from novacron.dwcp.amst.transfers.transfer import TRANSFERS, Transfer, count_states
+from novacron.dwcp.amst.transfers.transfer import TRANSFERS, UNFINISHED, Transfer
 from novacron.dwcp.errors import TransferUnknownError
+from novacron.observe import Gauge
 
 KEPT: Final = 100
 """Transfers that are over and still told of, in memory."""
 MIN_PREFIX: Final = 4
 """Digits of an id that name a transfer."""
+
+STATES: Final = Gauge(
+    "novacron_dwcp_transfers", "Transfers that are not over, by state.", ("state",)
+)
+
+
+def count_states(transfers: Iterator[Transfer]) -> None:
+    """Set the gauge."""
+    counts: dict[str, int] = dict.fromkeys(UNFINISHED, 0)
+    for transfer in transfers:
+        if not transfer.ended:
+            counts[transfer.state] += 1
+    for state, count in counts.items():
+        STATES.set(count, state)
 
 
 class Roster:

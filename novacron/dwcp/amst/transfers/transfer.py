@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 import trio
@@ -17,7 +17,7 @@ from novacron.dwcp.hde.report import NOTHING, CodingReport
 from novacron.dwcp.link import Link, Moving, Progress, Traffic
 from novacron.dwcp.rates import Meter, eta_seconds
 from novacron.errors import NovaCronError
-from novacron.observe import Counter, Gauge
+from novacron.observe import Counter
 from novacron.record import Record
 
 TRANSFERS: Final = Counter(
@@ -27,9 +27,6 @@ TRANSFER_BYTES: Final = Counter(
     "novacron_dwcp_transfer_bytes_total",
     "Bytes of content that crossed a link in transfers.",
     ("direction",),
-)
-STATES: Final = Gauge(
-    "novacron_dwcp_transfers", "Transfers that are not over, by state.", ("state",)
 )
 
 UNFINISHED: Final = ("waiting", "connecting", "moving", "paused", "finishing")
@@ -482,16 +479,6 @@ def _said(error: NovaCronError) -> str:
 def remedy_of(error: NovaCronError) -> str:
     """What to do, with the key concerned: a view has no other place for that."""
     return f"{error.remedy} [{error.key}]".lstrip() if error.key else error.remedy
-
-
-def count_states(transfers: Iterator[Transfer]) -> None:
-    """Set the gauge."""
-    counts: dict[str, int] = dict.fromkeys(UNFINISHED, 0)
-    for transfer in transfers:
-        if not transfer.ended:
-            counts[transfer.state] += 1
-    for state, count in counts.items():
-        STATES.set(count, state)
 
 
 def view_as_dict(view: TransferView) -> dict[str, Any]:
