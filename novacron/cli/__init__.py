@@ -32,6 +32,7 @@ COMMANDS = {
     "status": "node",
     "components": "node",
     "health": "node",
+    "alerts": "alerts",
     "environment": "node",
     "peers": "node",
     "nodes": "nodes",
@@ -73,6 +74,7 @@ COMMANDS = {
 
 DEFAULT_ACTIONS = {
     "context": "list",
+    "alerts": "list",
     "transfers": "list",
     "vm": "list",
     "image": "list",

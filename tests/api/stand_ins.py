@@ -20,7 +20,10 @@ from novacron.component import (
     NodeState,
     Phase,
 )
+from novacron.config.schema import MonitoringSettings
 from novacron.errors import NotFoundError
+from novacron.monitoring.alerts.receivers import Webhook
+from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.events import Events
 from novacron.orchestration.usage import Usage
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -119,6 +122,22 @@ class NodeStandIn:
 
 class IdentityStandIn:
     node_id = "0b1f6f0a-6c5b-4d3b-9a39-0b6f2b7f6f10"
+    node_name = "node-a"
+
+
+class WebhookStandIn(Webhook):
+    async def _send(self, alerts: object) -> None:
+        """Sends nothing."""
+
+
+class MonitoringStandIn:
+    """Real rules over no metrics."""
+
+    async def alerting(self) -> Alerting:
+        alerting = Alerting(MonitoringSettings(), "node-a", 0.0, list)
+        alerting._receivers = [WebhookStandIn(MonitoringSettings(), "node-a", "env:HOOK")]
+        await alerting.evaluate()
+        return alerting
 
 
 class EnvironmentStandIn:
