@@ -18,7 +18,7 @@ from novacron.api.operations.operation import named_node
 from novacron.api.rest.call import Call, Disconnected
 from novacron.api.rest.problems import status_of
 from novacron.api.rest.reading import read_fields
-from novacron.api.rest.router import PREFIX
+from novacron.api.rest.router import PREFIX, check_node
 from novacron.api.websocket.streams import END, STOPPED, end_with_token
 from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header
@@ -135,6 +135,7 @@ class _Rpc:
     async def _once(self, method: Method, state: dict[str, Any]) -> None:
         operation = method.row
         assert isinstance(operation, Operation)
+        check_node(operation, self._node)
         request = read_fields(operation.request_record(), self._fields)
         wanted = self._exchange.wanted
         if wanted.cancel_called:

@@ -95,6 +95,7 @@ class Router:
             # The gate has read it, in one piece.
             body: bytes = (await receive())["body"]
             in_path, node = named_node(in_path, state.get("node", ""))
+            check_node(operation, node)
             request = read(operation, in_path, query, body)
             content = await self.perform(operation, request, node, state)
         except NovaCronError as exc:
@@ -119,11 +120,6 @@ class Router:
     ) -> JsonObject:
         """The answer to a call that the gate has let through, from this node or the one it is about."""
         caller: Caller = state["caller"]
-        if node and not operation.orchestrated:
-            raise RouteNotFoundError(
-                f"{operation.name} is not passed on to other nodes",
-                remedy="ask that node itself, with its own token",
-            )
         handler = operation.handler
         if operation.orchestrated:
             await opened(self._services)
@@ -160,6 +156,15 @@ class Router:
         from novacron.api.rest.openapi import document
 
         return document(self.operations)
+
+
+def check_node(operation: Operation, node: str) -> None:
+    """Raises RouteNotFoundError: the caller names a *node* for what only this one can answer."""
+    if node and not operation.orchestrated:
+        raise RouteNotFoundError(
+            f"{operation.name} is not passed on to other nodes",
+            remedy="ask that node itself, with its own token",
+        )
 
 
 def check_policy(operations: Iterable[Operation]) -> None:
