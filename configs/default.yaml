@@ -688,9 +688,9 @@ api:
   # Seconds a request may take.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   request_timeout: 30.0
-  # Connections at once.
+  # Connections at once; three quarters of them may follow the events.
   # Accepts a whole number, at least 1.
-  max_connections: 1000
+  max_connections: 2000
   # Seconds that /readyz says 503 before a node that stops closes its listener: as long as a
   # load balancer needs to see it. It counts towards boot.stop.drain. Reloadable with SIGHUP.
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 3600.

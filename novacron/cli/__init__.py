@@ -178,9 +178,5 @@ def _run(args: argparse.Namespace, leading: Sequence[str]) -> int:
     add_leading(args, leading)
     if hasattr(args, "settings") and not asks_node:
         check_local(args)
-    if getattr(args, "watch", False):
-        from novacron.cli.redrawing import watch
-
-        return watch(args)
     status: int = args.run(args)
     return status

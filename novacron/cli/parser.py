@@ -76,7 +76,15 @@ def _add_watch(parser: argparse.ArgumentParser) -> None:
             action="store_true",
             help="show it again whenever something changes; with --json an object a line",
         )
-        parser.set_defaults(woken_by=kind)
+        parser.set_defaults(woken_by=kind, show=parser.get_default("run"), run=_show)
+
+
+def _show(args: argparse.Namespace) -> int:
+    if not args.watch:
+        return int(args.show(args))
+    from novacron.cli.redrawing import watch
+
+    return watch(args)
 
 
 def _add_leading_options(parser: argparse.ArgumentParser) -> None:

@@ -61,7 +61,7 @@ def watch(args: argparse.Namespace) -> int:
 
     def look() -> str:
         with redirect_stdout(_Output(terminal)) as output:
-            args.run(args)
+            args.show(args)
         return output.getvalue()
 
     follower = Follower(args, say)

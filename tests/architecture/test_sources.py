@@ -72,9 +72,9 @@ ALLOWED_BLOCKING = {
         "socket.create_connection",
     ): "a command has no event loop",
     ("novacron/cli/rotation.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/mode.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/events.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/logs.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/nodes.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/redrawing.py", "time.sleep"): "a command has no event loop",
 }
 
 
