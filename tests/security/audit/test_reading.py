@@ -15,6 +15,8 @@ from novacron.security.audit.log import AuditLog
 def directory(data_directory, monkeypatch) -> Path:
     """Twenty records in several files, which are read in blocks shorter than a line."""
     monkeypatch.setattr(reading, "BLOCK", 170)
+    data_directory.audit.mkdir()
+    data_directory.secrets.mkdir()
     log = AuditLog(data_directory, max_bytes=2000)
     log.open_blocking()
     for number in range(1, 21):
