@@ -54,7 +54,7 @@ class Grpc:
         method = descriptor and self._methods.get(path)
         exchange = Exchange(descriptor, scope, receive, send)
         state["reads"] = not (method and RULES[method.row.action].changes)
-        state["lasts"] = descriptor and descriptor.server_streaming
+        state["lasts"] = descriptor and not (method and method.kind == "unary")
         if descriptor and path.startswith("/grpc.health."):
             await self._health.answer(descriptor.name, exchange, state["stopping"])
         else:

@@ -160,7 +160,7 @@ class Gate:
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)
         # A call by gRPC brings what finds its route.
-        route = call.scope["state"].get("route", self._route)
+        route = call.scope["state"].pop("route", self._route)
         template, action, app = stream or route(call, path)
         decision = decide(call.principal, action)
         call.route = template
@@ -184,7 +184,9 @@ class Gate:
             receive = replay(await self._read_body(call, receive), receive)
         call.caller = Caller(call.principal, private=call.scope["scheme"] == "https")
         call.scope["state"]["caller"] = call.caller
-        call.scope["state"]["authenticate"] = partial(self._authenticate, call)
+        if stream or call.scope["state"].get("lasts"):
+            # For streams alone: it makes a cycle, which only the garbage collector frees.
+            call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         if RULES[action].changes:
             await self._change(call, action, app, receive)
         else:
