@@ -6,8 +6,9 @@ import secrets
 
 import trio
 
+from novacron import spans
 from novacron.api.operations.caller import Caller
-from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send
+from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.security import Principal
 
 LINGER = 1.0
@@ -34,6 +35,10 @@ class Call:
         self.source: str = client[0] if client else ""
         self.id = secrets.token_hex(8)
         self.scope["state"]["request_id"] = self.id
+        self.route = ""
+        """The template of its path, once the caller is known and within its rate."""
+        parent = spans.parent_in(find_header(scope["headers"], b"traceparent"))
+        self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
         self.caller: Caller | None = None
         """Once the call is let through."""
@@ -49,10 +54,29 @@ class Call:
             headers += [pair for pair in SECURITY_HEADERS if pair[0] not in have]
             if b"x-request-id" not in have:
                 headers.append((b"x-request-id", self.id.encode()))
+            if self.span is not None:
+                headers.append((b"x-trace-id", self.span.trace_id.hex().encode()))
             message = {**message, "headers": headers}
         elif self._head and message["type"] == "http.response.body":
             message = {**message, "body": b""}
         await self._send(message)
+
+    def describe_span(self) -> None:
+        if (span := self.span) is None:
+            return
+        # Strangers do not get to fill the collector.
+        span.sampled &= bool(self.route)
+        span.name = f"{self.method} {self.route}"
+        span.note(request=self.id, caller=str(self.caller or ""))
+        span.attributes |= {
+            "http.request.method": self.method,
+            "http.route": self.route,
+            "url.path": self.scope["path"][:200],
+            "client.address": self.source,
+        }
+        if self.status is not None:
+            span.attributes["http.response.status_code"] = self.status
+            span.error = f"status {self.status}" if self.status >= 500 else ""
 
 
 def replay(body: bytes, receive: Receive) -> Receive:

@@ -7,17 +7,33 @@ from typing import Final
 
 import trio
 
+from novacron import spans
 from novacron.dwcp.amst.transfers.host import Host
 from novacron.dwcp.amst.transfers.receiving import Incoming
 from novacron.dwcp.amst.transfers.sending import Outgoing
 from novacron.dwcp.amst.transfers.store import OutgoingRecord
-from novacron.dwcp.amst.transfers.transfer import Transfer, count_states
+from novacron.dwcp.amst.transfers.transfer import TRANSFERS, UNFINISHED, Transfer
 from novacron.dwcp.errors import TransferUnknownError
+from novacron.observe import Gauge
 
 KEPT: Final = 100
 """Transfers that are over and still told of, in memory."""
 MIN_PREFIX: Final = 4
 """Digits of an id that name a transfer."""
+
+STATES: Final = Gauge(
+    "novacron_dwcp_transfers", "Transfers that are not over, by state.", ("state",)
+)
+
+
+def count_states(transfers: Iterator[Transfer]) -> None:
+    """Set the gauge."""
+    counts: dict[str, int] = dict.fromkeys(UNFINISHED, 0)
+    for transfer in transfers:
+        if not transfer.ended:
+            counts[transfer.state] += 1
+    for state, count in counts.items():
+        STATES.set(count, state)
 
 
 class Roster:
@@ -28,6 +44,9 @@ class Roster:
         self._slots = trio.CapacityLimiter(slots)
         self._transfers: dict[bytes, Transfer] = {}
         self._changes = trio.lowlevel.ParkingLot()
+        for role in (Outgoing.role, Incoming.role):
+            # Prometheus sees no increase in a series that begins with 1.
+            TRANSFERS.inc(role, "failed", by=0)
 
     def __iter__(self) -> Iterator[Transfer]:
         return iter(list(self._transfers.values()))
@@ -108,7 +127,7 @@ class Roster:
 
     def launch(self, transfer: Outgoing) -> None:
         self.add(transfer)
-        self._host.start(transfer.run, self._slots)
+        spans.within(transfer.span).run(self._host.start, transfer.run, self._slots)
 
     def changed(self) -> None:
         """A transfer came, went, or changed its state."""
