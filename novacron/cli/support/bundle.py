@@ -35,6 +35,8 @@ ASKED = (
     "mode",
     "dwcp",
     "links",
+    "models",
+    "alerts",
     "transfers",
     "cluster",
     "cluster/nodes",
