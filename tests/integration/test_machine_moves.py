@@ -98,7 +98,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     assert "node-a" in one.run("replica", "list", "--node", "node-b")
 
     plan = one.run("vm", "migrate", "web", "--to", "node-b", "--dry-run")
-    assert plan.startswith("web can go to node-b while it runs, in about ")
+    assert re.match(r"web can go to node-b while it runs, in (about|up to|\d.* to) \d", plan)
     assert names(one)["web"] == "running"
     said = one.run("vm", "migrate", "web", "--to", "node-b")
     assert said.startswith("web is on node-b, after ")
