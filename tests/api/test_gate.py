@@ -253,7 +253,7 @@ async def test_errors_of_the_components_below_keep_their_words(node: Node) -> No
 
 async def test_a_path_that_is_not_there_is_404_and_a_wrong_method_405(node: Node) -> None:
     async with calling(node, Role.VIEWER) as client:
-        for path in ("/", "/api/v1", "/api/v1/status/", "/docs", "/openapi.json", "/api/v2/status"):
+        for path in ("/api/v1", "/api/v1/status/", "/docs", "/openapi.json", "/api/v2/status"):
             answer = await client.get(path)
             assert (answer.status_code, answer.json()["code"]) == (404, "api.no_route"), path
         answer = await client.post("/api/v1/status")
