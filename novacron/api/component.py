@@ -39,6 +39,7 @@ from novacron.environment.listening import open_listening
 from novacron.environment.ports import Listener
 from novacron.errors import DatabaseError
 from novacron.http import HttpServer, Limits
+from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.rates import Buckets
@@ -49,6 +50,9 @@ if TYPE_CHECKING:
 
 LOOK_AGAIN = 1.0
 """Seconds between two looks at whether there are records of machines."""
+
+STREAMS = 100
+"""Calls at once on one connection of HTTP/2."""
 
 PROBE_TIMEOUT = 0.5
 """Seconds for the deep check's connection to ourselves; half of what the check may take."""
@@ -80,6 +84,7 @@ class Api(ReloadableComponent, ObservableComponent):
         node: NodeView,
         orchestration: Orchestration | None,
         state: State | None,
+        monitoring: Monitoring | None,
     ) -> None:
         self._security = security
         self._settings = settings
@@ -100,6 +105,7 @@ class Api(ReloadableComponent, ObservableComponent):
             cluster_tokens=_cluster_tokens(database, cache, configuration),
             orchestration=orchestration,
             state=state,
+            monitoring=monitoring,
         )
         self._buckets = Buckets(settings.rate_limit, settings.rate_burst)
         self._front: Front | None = None
@@ -132,7 +138,7 @@ class Api(ReloadableComponent, ObservableComponent):
         if self._services.orchestration is not None:
             nursery.start_soon(self._answer_others, gate)
         front = self._front = Front(self._node, gate)
-        limits = Limits(max_connections=settings.max_connections)
+        limits = Limits(max_connections=settings.max_connections, max_streams=STREAMS)
         self._server = HttpServer("api", front, limits, tls)
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)

@@ -32,6 +32,7 @@ COMMANDS = {
     "status": "node",
     "components": "node",
     "health": "node",
+    "alerts": "alerts",
     "environment": "node",
     "peers": "node",
     "nodes": "nodes",
@@ -67,11 +68,13 @@ COMMANDS = {
     "ml": "ml",
     "help": "help",
     "completion": "completion",
+    "proto": "proto",
 }
 """Command to the module of this package whose ``register(subparsers)`` adds it."""
 
 DEFAULT_ACTIONS = {
     "context": "list",
+    "alerts": "list",
     "transfers": "list",
     "vm": "list",
     "image": "list",

@@ -20,7 +20,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for path in files():
         target = source / path
         target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / path, target)
+        shutil.copy(ROOT / path, target, follow_symlinks=False)
     built = tmp_path_factory.mktemp("wheel")
     command = "-m pip wheel --quiet --no-deps --no-build-isolation --wheel-dir"
     subprocess.run(
