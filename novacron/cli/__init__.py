@@ -68,6 +68,7 @@ COMMANDS = {
     "ml": "ml",
     "help": "help",
     "completion": "completion",
+    "proto": "proto",
 }
 """Command to the module of this package whose ``register(subparsers)`` adds it."""
 

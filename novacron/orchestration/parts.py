@@ -129,7 +129,7 @@ class Parts:
             peers,
         )
         self.indexing = Indexing(self.inventory, self.pools, peers)
-        self.usage = Usage(self.power)
+        self.usage = Usage(self.power, data.root / "vm" / "usage")
         self.watch_troubles = partial(troubles.watch, self)
         self.agent = Agent(
             self.inventory,

@@ -25,6 +25,7 @@ from novacron.errors import NotFoundError
 from novacron.monitoring.alerts.receivers import Webhook
 from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.events import Events
+from novacron.orchestration.usage import Usage
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
 from tests.api.machine_views import VM_ID, image_view, move_plan, vm_summary, vm_view
@@ -398,6 +399,7 @@ class OrchestrationStandIn(InCluster):
         self.images = ImagesStandIn(self.told)
         self.tasks = TasksStandIn()
         self.events = Events()
+        self.usage = Usage(None, None)
         self.reason: str | None = None
         self.join(line or Switchboard().node("one"))
 

@@ -45,9 +45,13 @@ from novacron.security.access.policy import RULES, decide
 
 if TYPE_CHECKING:
     from novacron.api.services import Services
+    from novacron.api.web.sessions import Sessions
     from novacron.api.websocket.streams import Streams
 
 log = logging.getLogger("novacron.api")
+
+SESSION = PREFIX + "/session"
+"""Where browsers log in and out."""
 
 DENIAL_COST = 10.0
 """Tokens a denied call takes from its address: guessing is answered ten times slower than work."""
@@ -85,8 +89,8 @@ class Gate:
         self._cluster_tokens = services.cluster_tokens
         self._security = services.security
         self._buckets = buckets
-        self._max_request_bytes = max_request_bytes
-        self._request_timeout = request_timeout
+        self.max_request_bytes = max_request_bytes
+        self.request_timeout = request_timeout
 
     @cached_property
     def streams(self) -> Streams:
@@ -94,6 +98,12 @@ class Gate:
         from novacron.api.websocket.streams import Streams
 
         return Streams(self._services)
+
+    @cached_property
+    def _sessions(self) -> Sessions:
+        from novacron.api.web.sessions import Sessions
+
+        return Sessions(self._services.identity.node_id, self._security.audit)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         call = Call(scope, send)
@@ -103,10 +113,11 @@ class Gate:
 
     async def _answer(self, call: Call, receive: Receive) -> None:
         try:
-            with trio.move_on_after(self._request_timeout) as deadline:
+            with trio.move_on_after(self.request_timeout) as deadline:
                 # Calls that are meant to take long put it off.
                 call.scope["state"]["deadline"] = deadline
-                await self._pass(call, receive)
+                if not await self._before_login(call):
+                    await self._pass(call, receive)
             if deadline.cancelled_caught:
                 raise self._late(call)
         except Disconnected:
@@ -116,10 +127,23 @@ class Gate:
         except Exception as exc:
             await self._incident(call, exc)
 
+    async def _before_login(self, call: Call) -> bool:
+        """Answer what a browser needs to show the login; whether the call was for that."""
+        path = call.scope["path"]
+        if call.method == "GET" and path == SESSION:
+            await self._sessions.tell(call.scope, call.send)
+        elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
+            from novacron.api.web.files import serve
+
+            await serve(call.scope, call.send)
+        return call.status is not None
+
     async def _pass(self, call: Call, receive: Receive) -> None:
         try:
             call.principal = await self._authenticate(call)
         except UnauthenticatedError as exc:
+            if call.by_cookie:
+                self._sessions.end(call.scope)
             # Before the caller is told to slow down: what it tried it has tried, and the log has a
             # budget of its own for callers that go on.
             await self._record_denial(call, "api.call", exc.code, exc.why)
@@ -135,14 +159,17 @@ class Gate:
         node, path = directed(PREFIX, call.scope["path"])
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)
-        template, action, app = stream or self._route(call, path)
+        # A call by gRPC brings what finds its route.
+        route = call.scope["state"].get("route", self._route)
+        template, action, app = stream or route(call, path)
         decision = decide(call.principal, action)
         call.route = template
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
             why = ""
-            if stream and (site := foreign_site(call.scope)):
-                # Browsers let any page open a WebSocket anywhere, with whatever they know of the user.
+            if (stream or call.by_cookie) and (site := foreign_site(call.scope)):
+                # Browsers let any page open a WebSocket anywhere, with whatever they know of the user;
+                # and to SameSite, another port of this host is the same site.
                 why, remedy = f"a page of {site} asks for it", "open it from a page of this node"
         if why:
             _denied.inc("forbidden")
@@ -157,6 +184,7 @@ class Gate:
             receive = replay(await self._read_body(call, receive), receive)
         call.caller = Caller(call.principal, private=call.scope["scheme"] == "https")
         call.scope["state"]["caller"] = call.caller
+        call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         if RULES[action].changes:
             await self._change(call, action, app, receive)
         else:
@@ -170,6 +198,9 @@ class Gate:
 
     async def _authenticate(self, call: Call) -> Principal:
         header = find_header(call.scope["headers"], b"authorization")
+        if header is None and find_header(call.scope["headers"], b"cookie"):
+            header = self._sessions.authorization(call.scope)
+            call.by_cookie = header is not None
         if header is not None:
             scheme, _, secret = header.decode("latin-1").partition(" ")
             if scheme.lower() != "bearer":
@@ -247,10 +278,11 @@ class Gate:
         if found is None or not (opens or found[0].uploads):
             return None
         row, in_path = found
-        call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
 
     def _route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
+        if path == SESSION:
+            return SESSION, "access.read", self._sessions.answer
         try:
             operation, in_path = self.router.find(call.method, path)
         except RouteNotFoundError:
@@ -311,7 +343,7 @@ class Gate:
 
     async def _read_body(self, call: Call, receive: Receive) -> bytes:
         """The whole body, refused while it is read once it is above the limit."""
-        limit = self._max_request_bytes
+        limit = self.max_request_bytes
         length = find_header(call.scope["headers"], b"content-length")
         # h11 has checked that it is a number.
         if length is not None and int(length) > limit:
@@ -334,7 +366,7 @@ class Gate:
         call.reading = True
 
         async def received() -> Message:
-            with trio.move_on_after(self._request_timeout) as late:
+            with trio.move_on_after(self.request_timeout) as late:
                 message = await receive()
                 call.reading = message["type"] == "http.request" and message.get("more_body", False)
             if late.cancelled_caught:
@@ -346,14 +378,14 @@ class Gate:
     def _too_large(self) -> BodyTooLargeError:
         return BodyTooLargeError(
             "the request is too large",
-            why=f"a body may have {self._max_request_bytes} bytes",
+            why=f"a body may have {self.max_request_bytes} bytes",
             key="api.max_request_bytes",
         )
 
     # --- When it fails --------------------------------------------------------------------------
 
     def _late(self, call: Call) -> NovaCronError:
-        why = f"a call may take {self._request_timeout:g} s"
+        why = f"a call may take {self.request_timeout:g} s"
         if call.reading:
             return SlowBodyError("the request's body did not arrive in time", why=why)
         return DeadlineError("the call took too long", why=why, key="api.request_timeout")

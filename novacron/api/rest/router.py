@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from novacron.api.services import Services
 
 PREFIX = "/api/v1"
+_JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
 class Router:
@@ -48,6 +49,9 @@ class Router:
             ),
         )
         check_policy(self.operations)
+        self._by_first_part: dict[str, list[Operation]] = {}
+        for operation in self.operations:
+            self._by_first_part.setdefault(operation.path.split("/")[1], []).append(operation)
 
     def find(self, method: str, path: str) -> tuple[Operation, dict[str, str]]:
         """The operation, and what the path holds.
@@ -57,7 +61,8 @@ class Router:
           RouteNotFoundError: nothing is served there.
         """
         allowed: set[str] = set()
-        for operation in self.operations:
+        first = path.removeprefix(PREFIX + "/").partition("/")[0]
+        for operation in self._by_first_part.get(first, ()):
             found = matched(PREFIX + operation.path, path)
             if found is not None:
                 if operation.method == method:
@@ -85,28 +90,14 @@ class Router:
         from novacron.api.rest.reading import read
 
         state = scope["state"]
-        caller: Caller = state["caller"]
         try:
             query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
             # The gate has read it, in one piece.
             body: bytes = (await receive())["body"]
             in_path, node = named_node(in_path, state.get("node", ""))
-            if node and not operation.orchestrated:
-                raise RouteNotFoundError(
-                    f"{operation.name} is not passed on to other nodes",
-                    remedy="ask that node itself, with its own token",
-                )
+            check_node(operation, node)
             request = read(operation, in_path, query, body)
-            handler = operation.handler
-            if operation.orchestrated:
-                await opened(self._services)
-                handler = await self._placed(operation, caller, request, node)
-            if operation.lasts:
-                state["deadline"].deadline += getattr(request, operation.lasts)
-            if operation.lasts == "wait" and "stopping" in state:
-                content = await _unless_stopping(handler, caller, request, state["stopping"])
-            else:
-                content = await handler(caller, request)
+            content = await self.perform(operation, request, node, state)
         except NovaCronError as exc:
             if status_of(exc) == 500:
                 raise
@@ -121,8 +112,23 @@ class Router:
                 **problem.members,
             )
             return
-        text = json.dumps(content, allow_nan=False, separators=(",", ":"))
+        text = _JSON.encode(content)
         await respond(send, operation.status, text.encode(), b"application/json")
+
+    async def perform(
+        self, operation: Operation, request: Any, node: str, state: dict[str, Any]
+    ) -> JsonObject:
+        """The answer to a call that the gate has let through, from this node or the one it is about."""
+        caller: Caller = state["caller"]
+        handler = operation.handler
+        if operation.orchestrated:
+            await opened(self._services)
+            handler = await self._placed(operation, caller, request, node)
+        if operation.lasts:
+            state["deadline"].deadline += getattr(request, operation.lasts)
+        if operation.lasts == "wait" and "stopping" in state:
+            return await _unless_stopping(handler, caller, request, state["stopping"])
+        return await handler(caller, request)
 
     async def _placed(
         self, operation: Operation, caller: Caller, request: Any, node: str
@@ -150,6 +156,15 @@ class Router:
         from novacron.api.rest.openapi import document
 
         return document(self.operations)
+
+
+def check_node(operation: Operation, node: str) -> None:
+    """Raises RouteNotFoundError: the caller names a *node* for what only this one can answer."""
+    if node and not operation.orchestrated:
+        raise RouteNotFoundError(
+            f"{operation.name} is not passed on to other nodes",
+            remedy="ask that node itself, with its own token",
+        )
 
 
 def check_policy(operations: Iterable[Operation]) -> None:
