@@ -32,6 +32,7 @@ READS = [
         vm="web",
         image="debian-12",
         replica="db",
+        model="bandwidth",
         task="c0ff",
         boot_id="",
     )
