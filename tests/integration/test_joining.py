@@ -39,9 +39,9 @@ def test_two_machines_join_and_one_is_taken_out_again(machines: list[Machine]) -
     assert joined["set_aside"] is False
     three.join(one, "--names", "three.example")
     two.start(one)
-    # The third knows the second alone.
+    # The second is the only seed of the third; gossip soon opens a session with the first, too.
     three.start(two)
-    wait_until(lambda: three.peers() == {two.id: "open"}, every=0.2)
+    wait_until(lambda: three.peers().get(two.id) == "open", every=0.2)
     wait_until(lambda: two.peers() == {one.id: "open", three.id: "open"}, every=0.2)
     assert three.json("pki", "show")["held"] == "by another node"
     assert three.json("certificate", "show")["own_authority"] is False
