@@ -44,6 +44,7 @@ from novacron.environment.host_class import (
     shortfalls,
     size,
 )
+from novacron.environment.identity import Identity
 from novacron.environment.machine import Machine
 from novacron.environment.ports import Listener, PortTakenError, check_ports
 from novacron.environment.probes import cgroup, cpu, disk, interfaces, memory
@@ -92,7 +93,9 @@ class Resources(ObservableComponent):
         dwcp: DwcpSettings,
         view: NodeView,
         environment: Environment | None,
+        identity: Identity | None = None,
     ) -> None:
+        """*identity* is only waited for, so that what is logged here has the node's id."""
         self._settings = settings
         classes = configuration.settings.boot.criticality
         self._root = data_directory.root

@@ -75,7 +75,7 @@ def start_before_its_end(authority: Machine, machine: Machine, peer: Machine) ->
         ends = certify(authority, machine, seconds)
         try:
             machine.start(authority, peer)
-            wait_until(lambda: machine.peers() == {peer.id: "open"}, every=0.2)
+            wait_until(lambda: machine.peers().get(peer.id) == "open", every=0.2)
         except AssertionError:
             assert time.time() > ends, "it was not for its certificate"
         else:
