@@ -11,7 +11,6 @@ import pytest
 from novacron.dwcp.errors import DeadlineError, DwcpError, ObjectRefusedError
 from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file
 from tests.network.authority import Certificates
-from tests.network.conftest import until
 
 MakeCertificates = Callable[[int], Certificates]
 
@@ -50,7 +49,7 @@ async def test_a_new_version_is_sent_after_the_last_one_failed(
     source = random_file(tmp_path / "f", 60 * CHUNK)
     async with pair(tmp_path, certificates, retry_for=0.001) as nodes:
         nodes.wires.faults.chunk_delay = 0.01
-        failed = await nodes.send(source, deadline_seconds=0.4)
+        failed = await nodes.send(source, deadline_seconds=0.4 if receiver_hears_of_it else 0.0)
         if not receiver_hears_of_it:
             await nodes.wait_moved(failed, 5 * CHUNK)
             await nodes.b.die()
@@ -74,12 +73,14 @@ async def test_what_was_changed_at_the_receiver_is_not_overwritten_by_the_next_r
     random_file(root / "a", CHUNK)
     random_file(root / "b", 60 * CHUNK)
     async with pair(tmp_path, certificates) as nodes:
-        nodes.wires.faults.chunk_delay = 0.01
-        failed = await nodes.send(root, to="./", deadline_seconds=0.4)
         arrived = nodes.b.files / "vm" / "a"
-        await until(arrived.exists)
-        with pytest.raises(DeadlineError):
-            await failed.wait()
+        seconds = 0.4
+        # On a busy machine the deadline may pass before even the small file is there.
+        while not arrived.exists():
+            nodes.wires.faults.chunk_delay = seconds / 10
+            with pytest.raises(DeadlineError):
+                await (await nodes.send(root, to="./", deadline_seconds=seconds)).wait()
+            seconds *= 2
         arrived.write_bytes(b"a machine runs on it now")
         nodes.wires.faults.chunk_delay = 0.0
         with pytest.raises(ObjectRefusedError, match="1 of 3 files") as caught:
