@@ -23,3 +23,8 @@ def share(cases: Sequence[T], one_in: int, first: int = 0) -> Sequence[T]:
     """One *one_in*-th of *cases*, from number *first* on. Where these come in a pattern (eight bits of
     each byte), a step that shares no factor with its length meets each part of it."""
     return cases if EVERY else cases[first % one_in :: one_in]
+
+
+def examples(most: int) -> int:
+    """How many examples a property is tried with: a tenth of *most*, but no less than a hundred."""
+    return most if EVERY else max(most // 10, 100)

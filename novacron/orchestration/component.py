@@ -20,6 +20,7 @@ from novacron.component import (
     HealthDepth,
     HealthState,
     JsonObject,
+    NodeState,
     NodeView,
     ObservableComponent,
     Phase,
@@ -54,6 +55,10 @@ if TYPE_CHECKING:
     from novacron.orchestration.usage import Usage
 
 log = logging.getLogger("novacron.orchestration")
+
+AFTER_READY = 0.03
+"""Seconds before the imports begin. They hold the interpreter and cannot be cancelled, so they would
+delay the announcement of READY, and the end of a node that is told to stop at that moment."""
 
 AGAIN = 1.0
 """Seconds between two looks at a disk that is full."""
@@ -131,6 +136,9 @@ class Orchestration(Announcer, ObservableComponent):
     async def _run(self) -> None:
         """Raises DatabaseError: the records of this host cannot be used."""
         await self._ready.wait()
+        await trio.sleep(AFTER_READY)
+        if self._node.state is NodeState.STOPPING:
+            await trio.sleep_forever()
         parts = await trio.to_thread.run_sync(self._assemble)
         self._parts = parts
         for notice in await self._open(parts):

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from novacron._native import crc
 from novacron._native.ffi import native
+from tests.sampling import examples
 
 MESSAGE = bytes((i * i * 31 + i * 7 >> 3) & 0xFF for i in range(70_000))
 CRC = st.integers(0, 2**32 - 1)
@@ -27,7 +28,7 @@ def test_every_small_size_gives_what_zlib_gives() -> None:
         assert tables(part, size) == expected, size
 
 
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(st.integers(0, 66_000), st.integers(0, 130), st.integers(0, 4000), CRC)
 def test_any_part_from_any_start_gives_what_zlib_gives(
     start: int, unaligned: int, size: int, before: int
@@ -36,7 +37,7 @@ def test_any_part_from_any_start_gives_what_zlib_gives(
     assert crc.crc32(part, before) == zlib.crc32(part, before)
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(st.lists(st.integers(0, len(MESSAGE)), max_size=8), CRC)
 def test_a_message_may_be_cut_anywhere(cuts: list[int], before: int) -> None:
     view = memoryview(MESSAGE)

@@ -21,6 +21,7 @@ from novacron.dwcp.amst.links import wire
 from tests.dwcp.amst import reference, strategies
 from tests.dwcp.amst.vector_files import cases_of
 from tests.dwcp.amst.vectors import SEED
+from tests.sampling import examples
 
 ERRORS: dict[str, type[NativeError]] = {
     "PROTOCOL": NativeProtocolError,
@@ -141,7 +142,7 @@ def read_by_both(read: Any, twin: Any) -> tuple[Any, Any, str, str]:
     return value, other, why, other_why
 
 
-@settings(max_examples=1500)
+@settings(max_examples=examples(1500))
 @given(strategies.headers(SEED), strategies.MAX_CHUNK)
 def test_both_parsers_agree_on_every_header_and_on_every_field_of_it(
     data: bytes, max_chunk: int
@@ -157,7 +158,7 @@ def test_both_parsers_agree_on_every_header_and_on_every_field_of_it(
         assert frames.write_header(header, SEED) == wire.write_header(frame, SEED) == data
 
 
-@settings(max_examples=1000)
+@settings(max_examples=examples(1000))
 @given(strategies.ACK_BYTES)
 def test_both_parsers_agree_on_every_acknowledgement(data: bytes) -> None:
     ack, acks, why, other_why = read_by_both(

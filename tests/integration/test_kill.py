@@ -21,8 +21,9 @@ from novacron.boot.checkpoint import CHECKPOINTS
 from novacron.cli import main
 from novacron.data_directory import DataDirectory
 from tests.integration.node_process import Event, NodeProcess, boot_once
+from tests.sampling import share
 
-SHARDS, KILLS = (4, int(os.environ["KILLS"])) if "KILLS" in os.environ else (2, 4)
+SHARDS, KILLS = (4, int(os.environ["KILLS"])) if "KILLS" in os.environ else (1, 4)
 """Random moments, in parts that two workers can share; ``make soak`` tries two hundred."""
 
 
@@ -153,7 +154,7 @@ def kill_at(wanted: Callable[[Event], bool]) -> Callable[[NodeProcess, Event], N
     [
         (CHECKPOINTS[0], False),
         ("stopped", False),
-        *((checkpoint, True) for checkpoint in (*CHECKPOINTS, "stopped")),
+        *((checkpoint, True) for checkpoint in share((*CHECKPOINTS, "stopped"), 3, 1)),
     ],
     ids=lambda value: {False: "first boot", True: "booted before"}.get(value, value),
 )
@@ -178,7 +179,7 @@ def test_a_node_killed_at_a_checkpoint_boots_again(
     checker.keys_open(data, checkpoint)
 
 
-@pytest.mark.parametrize("phase", ["pre_init", "core", "services", "post_init"])
+@pytest.mark.parametrize("phase", share(["pre_init", "core", "services", "post_init"], 2, 1))
 def test_a_node_killed_while_it_writes_a_checkpoint_boots_again(
     tmp_path: Path, checker: Checker, phase: str
 ) -> None:

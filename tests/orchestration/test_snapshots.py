@@ -106,10 +106,20 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert await shell(parts, "mkdir -p /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "four"
 
 
-async def test_a_snapshot_without_memory_is_started_from_if_the_machine_runs(host):
+async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(host):
     async with host.running() as parts:
         await boot_with_disk(parts)
         await write(parts, "one")
+        await parts.machines.pause(OfVm(vm="web"))
+        assert (await take(parts, "first"))["paused_seconds"] == 0
+        await take(parts, "second")
+        assert state(parts, "web")["state"] == "paused"
+        await delete(parts, "first")
+        assert state(parts, "web")["state"] == "paused"
+        await parts.machines.resume(OfVm(vm="web"))
+        assert await read(parts) == ["one", "one"]
+        await delete(parts, "second")
+
         assert (await take(parts, "disks", memory=False))["memory_bytes"] == 0
         await write(parts, "two")
         await restore(parts, "disks")
@@ -124,20 +134,6 @@ async def test_a_snapshot_without_memory_is_started_from_if_the_machine_runs(hos
         await delete(parts, "disks")
         assert state(parts, "web")["state"] == "stopped"
         assert len(layers(parts)) == 1
-
-
-async def test_a_paused_machine_stays_paused(host):
-    async with host.running() as parts:
-        await boot_with_disk(parts)
-        await write(parts, "one")
-        await parts.machines.pause(OfVm(vm="web"))
-        assert (await take(parts, "first"))["paused_seconds"] == 0
-        await take(parts, "second")
-        assert state(parts, "web")["state"] == "paused"
-        await delete(parts, "first")
-        assert state(parts, "web")["state"] == "paused"
-        await parts.machines.resume(OfVm(vm="web"))
-        assert await read(parts) == ["one", "one"]
 
 
 async def test_it_returns_with_the_memory_and_processors_it_had(host):
@@ -224,7 +220,7 @@ TAKING = ("2", "3", "migrate", "-transaction", "transaction", "migrate-continue"
 RESTORING = ("3", "quit", "4", "-migrate-incoming", "migrate-incoming", "cont", "5")
 
 
-async def test_a_node_that_is_killed_while_it_takes_a_snapshot_costs_nothing(host):
+async def test_a_node_that_is_killed_while_it_takes_or_restores_a_snapshot_costs_nothing(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)
         await shell(parts, "memory fill 32; memory dirty 500")
@@ -247,10 +243,9 @@ async def test_a_node_that_is_killed_while_it_takes_a_snapshot_costs_nothing(hos
             assert (await shell(parts, "memory check")).startswith("good")
             assert state(parts, "web")["pid"] == pid
 
-
-async def test_a_node_that_is_killed_while_it_restores_does_it_when_it_is_back(host):
+    # A restore is done when the node is back.
     async with host.running() as parts:
-        machine = await boot_with_disk(parts)
+        await answering(parts)
         await write(parts, "kept")
         await take(parts, "first")
         snapshot = parts.inventory.machine("web").snapshots[0].id

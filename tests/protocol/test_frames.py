@@ -22,6 +22,7 @@ from novacron.protocol.frames import (
     encode_payload,
 )
 from tests.protocol.strategies import CUTS, split, violation_of
+from tests.sampling import examples
 
 VALUE = st.recursive(
     st.none()
@@ -56,7 +57,7 @@ def header(
 FRAMES = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=200)), max_size=6)
 
 
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(FRAMES, CUTS)
 def test_frames_come_out_as_they_went_in_however_the_bytes_were_cut(
     frames: list[tuple[int, bytes]], cuts: list[int]
@@ -72,7 +73,7 @@ def test_frames_come_out_as_they_went_in_however_the_bytes_were_cut(
     assert decoder.buffered == 0
 
 
-@settings(max_examples=1000)
+@settings(max_examples=examples(1000))
 @given(st.integers(0, 255), st.binary(max_size=64), st.integers(0, HEADER_BYTES * 8 - 1))
 def test_every_flipped_bit_of_a_header_is_noticed(kind: int, payload: bytes, bit: int) -> None:
     frame = bytearray(encode_frame(kind, payload))
@@ -82,7 +83,7 @@ def test_every_flipped_bit_of_a_header_is_noticed(kind: int, payload: bytes, bit
     assert caught.value.error_code is ErrorCode.FRAMING
 
 
-@settings(max_examples=2000)
+@settings(max_examples=examples(2000))
 @given(st.binary(max_size=400))
 def test_garbage_is_a_remote_protocol_error_or_an_incomplete_frame(data: bytes) -> None:
     violation = violation_of(frames_of, data)
@@ -138,13 +139,13 @@ def test_a_frame_the_peer_would_not_take_is_not_made() -> None:
         encode_frame(7, bytes(11), max_payload=10)
 
 
-@settings(max_examples=1000)
+@settings(max_examples=examples(1000))
 @given(VALUE)
 def test_payloads_survive_the_round_trip(value: Any) -> None:
     assert decode_payload(encode_payload(value)) == value
 
 
-@settings(max_examples=3000)
+@settings(max_examples=examples(3000))
 @given(st.binary(max_size=120))
 def test_garbage_payloads_are_refused_or_read_and_nothing_else(data: bytes) -> None:
     violation = violation_of(decode_payload, data)

@@ -10,6 +10,7 @@ from novacron.protocol.codes import ErrorCode, MisuseError, ViolationError
 from novacron.protocol.frames import Frame, FrameDecoder, encode_payload
 from novacron.protocol.messages import MESSAGES, Goodbye, Hello, Message, Ping, decode, encode
 from tests.protocol.strategies import HELLO, MESSAGE, violation_of
+from tests.sampling import examples
 
 NODE = "00000000-0000-4000-8000-000000000001"
 
@@ -22,13 +23,13 @@ def decode_bytes(data: bytes) -> Message:
     return decode(frame)
 
 
-@settings(max_examples=1000)
+@settings(max_examples=examples(1000))
 @given(MESSAGE)
 def test_messages_survive_the_round_trip(message: Message) -> None:
     assert decode_bytes(encode(message)) == message
 
 
-@settings(max_examples=2000)
+@settings(max_examples=examples(2000))
 @given(st.integers(0, 255), st.binary(max_size=200))
 def test_any_frame_decodes_or_is_a_violation(kind: int, payload: bytes) -> None:
     frame = Frame(kind, payload)
@@ -48,7 +49,7 @@ FIELD_VALUES = st.one_of(
 )
 
 
-@settings(max_examples=2000)
+@settings(max_examples=examples(2000))
 @given(st.sampled_from(MESSAGES), st.data())
 def test_any_map_of_the_right_keys_decodes_or_is_a_violation_that_names_the_field(
     kind: type[Message], data: st.DataObject

@@ -14,6 +14,7 @@ from novacron.protocol.session import SessionMachine
 from novacron.protocol.states import SEND, Role, State
 from tests.protocol.machines import failure, make, pair
 from tests.protocol.strategies import CUTS, MESSAGE, split
+from tests.sampling import examples
 
 STREAM = st.lists(st.one_of(MESSAGE.map(encode), st.binary(max_size=30)), max_size=8).map(b"".join)
 LIKELY = st.lists(
@@ -27,7 +28,7 @@ LIKELY = st.lists(
 ).map(b"".join)
 
 
-@settings(max_examples=1500)
+@settings(max_examples=examples(1500))
 @given(st.one_of(STREAM, LIKELY), CUTS, st.booleans())
 def test_the_same_bytes_give_the_same_events_however_they_were_cut(
     data: bytes, cuts: list[int], opened: bool
@@ -42,7 +43,7 @@ def test_the_same_bytes_give_the_same_events_however_they_were_cut(
     assert cut.state is whole.state
 
 
-@settings(max_examples=2000)
+@settings(max_examples=examples(2000))
 @given(st.binary(max_size=300), st.sampled_from(list(Role)), st.booleans())
 def test_garbage_only_ever_fails_the_session(data: bytes, role: Role, opened: bool) -> None:
     if opened:

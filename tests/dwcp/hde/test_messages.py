@@ -24,6 +24,7 @@ from novacron.dwcp.hde.messages import (
     is_encoded,
 )
 from novacron.dwcp.hde.samples import messages
+from tests.sampling import examples
 
 CODEC = MessageCodec()
 CODEC.load()
@@ -109,7 +110,7 @@ def test_what_is_not_what_it_says_is_refused_with_the_reason(body: bytes, why: s
     assert caught.value.code == "dwcp.coded_message"
 
 
-@settings(deadline=None, max_examples=500)
+@settings(deadline=None, max_examples=examples(500))
 @given(st.binary(max_size=300))
 def test_whatever_follows_the_mark_is_a_message_or_a_documented_error(tail: bytes) -> None:
     for body in (b"\xc1" + tail, HEADER.pack(MARK, FORMAT, SHIPPED) + tail):
@@ -120,7 +121,7 @@ def test_whatever_follows_the_mark_is_a_message_or_a_documented_error(tail: byte
         assert len(found) <= MAX_RATIO * len(body)
 
 
-@settings(deadline=None, max_examples=300)
+@settings(deadline=None, max_examples=examples(300))
 @given(st.integers(0, len(GOOD) * 8 - 1))
 def test_a_flipped_bit_is_no_other_error(bit: int) -> None:
     damaged = bytearray(GOOD)

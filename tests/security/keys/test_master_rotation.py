@@ -19,7 +19,7 @@ from novacron.security.errors import KeyModuleAwayError, KeyringError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.pkcs11_options import ModuleOptions
 from novacron.security.keys.providers import provider_for
-from tests.sampling import EVERY
+from tests.sampling import EVERY, share
 from tests.security.keyring_version_1 import write_version_1
 from tests.security.stand_ins import prepared
 
@@ -82,7 +82,7 @@ def test_a_rotation_killed_before_any_of_its_writes_leaves_a_keyring_that_opens(
     assert killed(scenario, tmp_path, other) >= writes
 
 
-@pytest.mark.parametrize("scenario", ["to_reference", "taken_over"])
+@pytest.mark.parametrize("scenario", share(["to_reference", "taken_over"], 2))
 def test_so_does_one_into_a_hardware_module(
     tmp_path: Path, scenario: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
