@@ -19,7 +19,10 @@
  * one. TCP_USER_TIMEOUT would also end a connection whose other end does not read for so long, as
  * one does whose disk is slow. */
 #define DEAD_MS 10000u
-#define LOOK_NS UINT64_C(1000000000)
+/* Between two looks at a connection whose bytes are not all acknowledged; the second where it has
+ * sent nothing for as long. */
+#define LOOK_NS UINT64_C(10000000)
+#define IDLE_LOOK_MS 1000u
 /* What one turn reads at most, so that other streams of the thread get theirs. */
 #define TURN_BYTES (2u * 1024 * 1024)
 
@@ -73,7 +76,13 @@ void nc_tcp_look(struct nc_stream *stream, uint64_t now_ns)
         stream->silent_ns = 0;
         return;
     }
-    stream->look_ns = now_ns + LOOK_NS;
+    /* Where a full queue of this host dropped a packet and no acknowledgement is due, Linux tries
+     * again after 200 ms, and a byte stream waits on all its connections. This option pushes. */
+    if (info.tcpi_notsent_bytes > 0 && info.tcpi_unacked <= 1)
+        (void)set(stream->fd, IPPROTO_TCP, TCP_NODELAY, 1);
+    stream->look_ns =
+        now_ns +
+        (info.tcpi_last_data_sent < IDLE_LOOK_MS ? LOOK_NS : IDLE_LOOK_MS * UINT64_C(1000000));
     if (nc_tcp_is_dead(&info, now_ns, &stream->silent_ns))
         nc_stream_break(stream, NC_ERR_CLOSED, ETIMEDOUT);
 }

@@ -14,6 +14,8 @@
 #define DOUBT 1.02
 /* Bytes a second. Below, codecs quicker than the first cost a fifth more bytes and win no time. */
 #define FAST_WIRE 190e6
+/* Bytes a second for each coder. */
+#define SLOW_WIRE 25e6
 /* Sent at once where there is a limit. */
 #define PIECE ((size_t)1 << 16)
 
@@ -75,6 +77,9 @@ static void choose_codec(struct outbox *box)
     /* Small batches are what QEMU had no more for: they tell nothing of the wire. */
     step = box->plain_bytes < CODEC_LOOK * BATCH_BYTES / 2 ? 0
                                                            : nc_pages_codec_step(&box->wire, &look);
+    /* Beyond the first a few percent of the bytes cost twice the time: for slow wires only. */
+    if (step > 0 && box->rung >= FIRST_RUNG && box->wire.peak > SLOW_WIRE * look.coders)
+        step = 0;
     if (step > 0 && box->rung + 1 < RUNGS)
         box->rung++;
     else if (step < 0 && box->rung > 0)

@@ -23,6 +23,8 @@ CAPABILITIES = ("return-path", "pause-before-switchover", "events", "auto-conver
 UNLIMITED = 2**40
 """QEMU's own default, 128 MiB/s, is meant for a network that others use. Its limit would count what is
 not sent, too."""
+FIRST_LOOK = 0.2
+"""Seconds between two looks in the first round, whose end QEMU announces."""
 QUICK_LOOK = 0.005
 """Seconds between two looks while the guest could already stand still."""
 FIRST_DOWNTIME = 0.25
@@ -200,7 +202,8 @@ async def send(
             elif change := policy.look(rounds):
                 await _change(guest, change, policy.downtime, memory, rounds)
         # The guest may stand still already: each moment of it counts.
-        with trio.move_on_after(LOOK if backlog.first is None or backlog.gone else QUICK_LOOK):
+        pause = FIRST_LOOK if backlog.first is None else LOOK if backlog.gone else QUICK_LOOK
+        with trio.move_on_after(pause):
             await news.wait()
 
 

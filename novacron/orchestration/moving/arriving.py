@@ -39,7 +39,7 @@ from novacron.vm.pools import Pools
 ALONE = 20.0
 """Seconds without its old node after which a machine that has not arrived is given up."""
 LOOK = 1.0
-SOON = 0.005
+SOON = 0.015
 
 
 class _Arrival:
