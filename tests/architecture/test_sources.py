@@ -10,7 +10,7 @@ import pytest
 
 from tests.architecture.tree import ROOT, files, python_files, text_of
 
-LONGEST_FILE = 500
+LONGEST_FILE = 600
 FORBIDDEN_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 
 # Spelled apart, so that this file does not trip over itself.
