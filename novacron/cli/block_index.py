@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 from typing import TYPE_CHECKING
 
 from novacron.cli.manual import Formatter, manual
@@ -61,27 +62,23 @@ def _library(node: StoredNode) -> BlockLibrary:
 
 
 def show_index(args: argparse.Namespace) -> int:
-    library = _library(StoredNode(args, change=False))
-    try:
-        found = [facts._asdict() for facts in library.facts()]
-    finally:
-        library.close()
-    found.sort(key=lambda facts: str(facts["tenant"]))
+    with contextlib.closing(_library(StoredNode(args, change=False))) as library:
+        found = sorted(library.facts())
+    rows = [
+        [
+            cell(each.tenant),
+            each.files,
+            size(each.indexed_bytes),
+            each.blocks,
+            size(each.size_bytes),
+        ]
+        for each in found
+    ]
     if args.json:
-        print(as_json({"tenants": found}))
+        print(as_json({"tenants": [each._asdict() for each in found]}))
     elif not found:
         print("nothing is indexed")
     else:
-        rows = [
-            [
-                cell(facts["tenant"]),
-                facts["files"],
-                size(facts["indexed_bytes"]),
-                facts["blocks"],
-                size(facts["size_bytes"]),
-            ]
-            for facts in found
-        ]
         print(table(("tenant", "files", "content", "blocks", "index"), rows))
     return 0
 
@@ -89,11 +86,8 @@ def show_index(args: argparse.Namespace) -> int:
 def clear_index(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     node.record("hde.index.clear", args.tenant or "all")
-    library = _library(node)
-    try:
+    with contextlib.closing(_library(node)) as library:
         library.clear(args.tenant)
-    finally:
-        library.close()
     if args.json:
         print(as_json({"cleared": args.tenant}))
     else:

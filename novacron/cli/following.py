@@ -1,4 +1,4 @@
-"""Starting what a node does as a task, and following it to its end."""
+"""Starts tasks on the node, and shows their progress until they end."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import argparse
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from types import TracebackType
 from typing import Any, Self
 
 from novacron.cli import EXIT_INTERRUPTED
@@ -39,7 +38,7 @@ class TaskFailedError(ApiError, UnavailableError):
 
 
 class Work:
-    """What one command has a node do, and how far that is. Use it in ``with``.
+    """The tasks of one command, and their progress bar. Use it in ``with``.
 
     Raises:
       ApiError: as :func:`novacron.cli.client.client_for`.
@@ -52,7 +51,7 @@ class Work:
 
     @property
     def client(self) -> NodeClient:
-        """Of the node as it runs now: it may have restarted, and be elsewhere."""
+        """The current client: the node may have restarted on another port."""
         return self._follower.client
 
     def end_of(self, task: Task) -> Task:
@@ -75,7 +74,7 @@ class Work:
         """Start the tasks, follow them, and print a line for each that is done; returns the exit status.
 
         Args:
-          said: The line of one that is done.
+          said: Makes the line for a task that is done.
           several: The command takes several names. One that is refused leaves the others alone, and
             ``--json`` prints a list.
         """
@@ -119,12 +118,7 @@ class Work:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc: object) -> None:
         self.advance.close()
 
 

@@ -1,8 +1,10 @@
-"""A transfer in words and as a bar: from the node's view of it, for a person."""
+"""Formats sizes, times and the progress of transfers, as text and as bars."""
 
 from __future__ import annotations
 
 import math
+import os
+import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -16,10 +18,10 @@ View = Mapping[str, Any]
 ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID = 8
 MIN_RATIO = 1.05
-"""From here on content became less worth telling of."""
+"""A lower compression ratio is not shown."""
 _BAR_WIDTH = 24
 _FIGURES_WIDTH = 50
-"""Columns that what stands behind the bar takes at most."""
+"""The most columns that the figures after the bar take."""
 
 
 def size(count: float) -> str:
@@ -104,8 +106,7 @@ def details(view: View) -> str:
 
 
 def _wire(view: View) -> str:
-    """``12 MiB on the wire (3.4:1)``, while it moves ``12 MiB on the wire at 4.0 MiB/s (3.4:1)``.
-    Nothing is said of a ratio that is none."""
+    """``12 MiB on the wire (3.4:1)``, while it moves ``12 MiB on the wire at 4.0 MiB/s (3.4:1)``."""
     rate = f" at {size(view['wire_rate_bps'])}/s" if view["wire_rate_bps"] else ""
     found = view["coding"]["ratio"]
     shown = f" ({ratio(found)})" if found is not None and found >= MIN_RATIO else ""
@@ -216,8 +217,6 @@ class Lines:
         self._last: dict[str, tuple[float, str]] = {}
 
     def show(self, views: Sequence[View]) -> None:
-        import time
-
         now = time.monotonic()
         for view in views:
             then, state = self._last.get(view["id"], (-self._interval, ""))
@@ -251,9 +250,7 @@ LINE_INTERVAL = 5.0
 
 
 def open_screen(stream: TextIO, *, silent: bool = False) -> Screen:
-    """What suits *stream*."""
-    import os
-
+    """Bars on a terminal, otherwise plain lines."""
     if silent:
         return Silence()
     if stream.isatty() and os.environ.get("TERM", "") not in ("", "dumb"):

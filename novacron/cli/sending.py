@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 from typing import Any
 
@@ -90,7 +91,7 @@ def register(subparsers: Subparsers) -> None:
         type=rate,
         dest="floor_bps",
         metavar="RATE",
-        help="what others on its link leave to it at least: 20M, 200Mbit",
+        help="the rate that other traffic on the link must leave to it: 20M, 200Mbit",
     )
     send_parser.set_defaults(run=send)
 
@@ -162,13 +163,13 @@ def _add(
     parser.add_argument(
         "--dedup",
         choices=("auto", "always", "never"),
-        help="whether what the receiver holds in other files is looked for, and not moved "
+        help="whether the receiver copies matching blocks from its other files instead "
         "(default: dwcp.hde.dedup)",
     )
     parser.add_argument(
         "--tenant",
         metavar="NAME",
-        help="whose files these are; nothing of another tenant is made use of (default: "
+        help="the owner of the files; blocks of other tenants are never reused (default: "
         "dwcp.hde.tenant)",
     )
     parser.add_argument(
@@ -201,14 +202,12 @@ def _run(args: argparse.Namespace, request: dict[str, Any]) -> int:
         "limit_bps": args.limit,
         "deadline_seconds": args.deadline,
     }
-    # What is left to the node's configuration is not said.
+    # Omit the options that the node's configuration should decide.
     chosen = {name: getattr(args, name, None) for name in ("codec", "tenant", "dedup", "floor_bps")}
     request |= {name: value for name, value in chosen.items() if value is not None}
     screen = open_screen(sys.stderr, silent=args.json or args.quiet or args.detach)
-    try:
+    with contextlib.closing(screen):
         return _run_on(screen, args, request)
-    finally:
-        screen.close()
 
 
 def _run_on(screen: Screen, args: argparse.Namespace, request: dict[str, Any]) -> int:
@@ -270,7 +269,7 @@ def _report(view: View, args: argparse.Namespace) -> int:
 
 
 def left_out(view: View) -> str:
-    """A line for each thing that was left out, as far as they are known."""
+    """A line for each skipped file that the node names."""
     lines = [f"{cell(each['path'])}: {cell(each['why'])}" for each in view["skipped"]]
     more = view["files_skipped"] - len(lines)
     if more:
@@ -279,8 +278,7 @@ def left_out(view: View) -> str:
 
 
 def raise_failure(view: View) -> None:
-    """Raises:
-    TransferFailedError, TransferCancelledError: with what the node says of it."""
+    """Raise the node's reason as TransferFailedError or TransferCancelledError."""
     kind = TransferCancelledError if view["state"] == "cancelled" else TransferFailedError
     verb = "was cancelled" if view["state"] == "cancelled" else "failed"
     why = [cell(view["why"])] if view["why"] else []

@@ -1,4 +1,4 @@
-"""What operators write about transfers: NODE:PATH, rates, and paths of this host."""
+"""Parses the arguments of transfers: NODE:PATH, paths of this host, rates and codecs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def split_sources(texts: list[str]) -> tuple[str, list[str]]:
     """The one node of several ``NODE:PATH``, and the paths.
 
     Raises:
-      TransferArgumentError: one is none, or they name several nodes.
+      TransferArgumentError: one is malformed, or they name several nodes.
     """
     split = [split_target(text) for text in texts]
     nodes = {node for node, _ in split}

@@ -1,16 +1,22 @@
-"""Chunks of an object in a file: reading them, and checking those that should be there already.
+"""Chunks of a file: reading and writing them, and verifying those that a transfer resumes from.
 
-These functions block on the disk: call them in a worker thread.
+All functions but the async one block on the disk: call them in a worker thread.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import random
+import stat
 from array import array
 from collections.abc import Iterable, Iterator
-from typing import Final
+from functools import partial
+from itertools import islice
+from typing import Final, Self, TypeVar
 from zlib import crc32
+
+import trio
 
 from novacron.dwcp.runs import Run
 
@@ -21,6 +27,42 @@ _SAMPLE_SHARE: Final = 100
 not a single bad sector: the checksums of a file system, or a scrub, are for that."""
 _CHECK_BATCH_BYTES: Final = 64 << 20
 """Read in one go at most, so that a caller who was cancelled need not wait long."""
+
+T = TypeVar("T")
+
+
+class Descriptor:
+    """Owns a file descriptor, and closes it with :meth:`close` or at the end of a ``with``."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+
+    def close(self) -> None:
+        """Harmless when repeated."""
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+
+def open_regular(path: str | bytes, directory: int | None = None) -> Descriptor:
+    """Open a regular file for reading. Raises OSError, also for a link or a pipe."""
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    file = Descriptor(os.open(path, flags, dir_fd=directory))
+    if not stat.S_ISREG(os.fstat(file.descriptor).st_mode):
+        file.close()
+        raise OSError(errno.EINVAL, "it is no regular file")
+    return file
+
+
+def take(items: Iterator[T], count: int) -> list[T]:
+    """The next *count* items: one trip to a thread for an iterator that blocks."""
+    return list(islice(items, count))
 
 
 def read_exactly(descriptor: int, area: memoryview, offset: int) -> None:
@@ -38,26 +80,38 @@ def read_exactly(descriptor: int, area: memoryview, offset: int) -> None:
         position += count
 
 
-def chunk_size(size: int, chunk_bytes: int, index: int) -> int:
-    """Bytes of chunk *index* of an object of *size* bytes."""
-    return min(chunk_bytes, size - index * chunk_bytes)
+def write_exactly(descriptor: int, data: bytes | memoryview, offset: int) -> None:
+    view = memoryview(data)
+    while view:
+        count = os.pwrite(descriptor, view, offset)
+        view, offset = view[count:], offset + count
 
 
-def sample(runs: Iterable[Run], size: int, chunk_bytes: int, seed: int | None = None) -> list[Run]:
+def extents(descriptor: int, begin: int, end: int) -> Iterator[tuple[int, int]]:
+    """Begin and end of each stretch in that range that is not a hole."""
+    while begin < end:
+        try:
+            begin = os.lseek(descriptor, begin, os.SEEK_DATA)
+        except OSError as exc:
+            if exc.errno == errno.ENXIO:  # a hole up to the end of the file
+                return
+            raise
+        stop = min(end, os.lseek(descriptor, begin, os.SEEK_HOLE))
+        if begin < stop:
+            yield begin, stop
+        begin = max(stop, begin + 1)
+
+
+def sample(runs: Iterable[Run], size: int) -> list[Run]:
     """Which of the chunks in *runs* to read back: all of an object below 1 GiB, else one in a
-    hundred, among them the last of each run, which was the last to be written before the end.
-
-    Args:
-      seed: For tests; otherwise nobody can tell which.
-    """
+    hundred, among them the last of each run, which was the last to be written before the end."""
     held = list(runs)
     if size <= SAMPLE_ALL_BELOW:
         return held
-    chooser = random.Random(seed)  # a sample, no secret
     picked: list[Run] = []
     for first, count in held:
         last = first + count - 1
-        chosen = chooser.sample(range(first, last), (count - 1) // _SAMPLE_SHARE)
+        chosen = random.sample(range(first, last), (count - 1) // _SAMPLE_SHARE)
         picked.extend((index, 1) for index in sorted(chosen))
         picked.append((last, 1))
     return picked
@@ -83,7 +137,7 @@ def wrong_chunks(
     wrong = []
     buffer = memoryview(bytearray(chunk_bytes))
     for index in range(run[0], run[0] + run[1]):
-        area = buffer[: chunk_size(size, chunk_bytes, index)]
+        area = buffer[: min(chunk_bytes, size - index * chunk_bytes)]
         try:
             read_exactly(descriptor, area, index * chunk_bytes)
         except EOFError:
@@ -92,3 +146,19 @@ def wrong_chunks(
         if crc32(area) != leaves[index]:
             wrong.append(index)
     return wrong
+
+
+async def find_wrong_chunks(
+    descriptor: int,
+    size: int,
+    chunk_bytes: int,
+    runs: Iterable[Run],
+    leaves: array[int],
+    threads: trio.CapacityLimiter,
+) -> list[Run]:
+    """:func:`wrong_chunks` of all *runs*, in batches in worker threads."""
+    check = partial(wrong_chunks, descriptor, size, chunk_bytes)
+    wrong = []
+    for run in batches(runs, chunk_bytes):
+        wrong += await trio.to_thread.run_sync(check, run, leaves, limiter=threads)
+    return [(index, 1) for index in wrong]

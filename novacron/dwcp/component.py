@@ -24,7 +24,7 @@ from novacron.component import (
 )
 from novacron.config.schema import DwcpSettings, NetworkSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
-from novacron.dwcp.amst.service import Amst, Wanted
+from novacron.dwcp.amst.service import Amst
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.errors import DwcpUnavailableError
@@ -145,9 +145,10 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: about
             ``dwcp.amst.port`` and ``dwcp.amst.listen_address``.
         """
-        service = self._service(v1_only=self._settings.amst.protocol == "v1")
+        service = self._service()
+        threads = self._settings.amst.threads or min(MOST_THREADS, len(os.sched_getaffinity(0)))
         try:
-            await service.open_engine(nursery)
+            await service.open_engine(nursery, threads)
         except NativeError as exc:
             self._why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             raise DwcpUnavailableError(
@@ -158,14 +159,12 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             # The port is its until now; from here on nothing can fail that it would still serve for.
             await self._fallback.aclose()
             self._fallback = None
-        await service.open(nursery, again=self._port)
-        self._opened(service, nursery)
+        await self._open(service, nursery)
 
     async def initialize_fallback(self, nursery: trio.Nursery) -> None:
         """Version 1 only."""
-        self._fallback = self._service(v1_only=True, why=self._why)
-        await self._fallback.open(nursery, again=self._port)
-        self._opened(self._fallback, nursery)
+        self._fallback = self._service(fallback=self._why)
+        await self._open(self._fallback, nursery)
 
     async def shutdown(self) -> None:
         full, self._full = self._full, None
@@ -202,28 +201,21 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         got = mode.name if mode.measured or mode.forced else f"{mode.name} (unmeasured)"
         return {"wanted": wanted, "got": got, "why": mode.why}
 
-    def _service(self, *, v1_only: bool, why: str = "") -> Amst:
-        amst = self._settings.amst
-        threads = amst.threads or min(MOST_THREADS, len(os.sched_getaffinity(0)))
+    def _service(self, fallback: str | None = None) -> Amst:
         return Amst(
-            security=self._security,
-            network=self._network,
-            node_id=self._identity.node_id,
-            directory=self._directory,
-            settings=amst,
-            acp=self._settings.acp,
-            encoding=self._settings.hde,
-            mode=self._settings.mode,
-            mode_of=self.mode_of,
-            path=self.path,
-            listen_address=amst.listen_address or self._network_settings.listen_address,
-            threads=threads,
-            wanted=Wanted(v1_only=v1_only, why=why),
+            self._security, self._network, self._settings, self.mode_of, self.path, fallback
+        )
+
+    async def _open(self, service: Amst, nursery: trio.Nursery) -> None:
+        await service.open(
+            nursery,
+            self._identity.node_id,
+            self._directory.root,
+            address=self._settings.amst.listen_address or self._network_settings.listen_address,
+            again=self._port,
             # Twice what a boot needs: the node's own log and database grow as well.
             reserve_bytes=2 * self._resources.min_free_disk_bytes,
         )
-
-    def _opened(self, service: Amst, nursery: trio.Nursery) -> None:
         self._port = service.port
         self._node.publish_address("dwcp", service.address)
         logger.info("listening for data", extra={"address": service.address})
@@ -252,7 +244,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
 
     def _all_transfers(self) -> list[Transfer]:
         serving = self._full or self._fallback
-        return serving.transfers.transfers() if serving is not None else []
+        return list(serving.transfers.registry) if serving is not None else []
 
     def _present_links(self) -> Iterator[Link]:
         serving = self._full or self._fallback

@@ -42,23 +42,14 @@ def count_set(bits: Bits) -> int:
 
 def set_run(bits: bytearray, first: int, count: int) -> int:
     """Set *count* bits from *first* on; returns how many of them were not set before."""
-    return _change_run(bits, first, count, True)
-
-
-def clear_run(bits: bytearray, first: int, count: int) -> int:
-    """Clear *count* bits from *first* on; returns how many of them were set before."""
-    return _change_run(bits, first, count, False)
-
-
-def _change_run(bits: bytearray, first: int, count: int, value: bool) -> int:
     if not count:
         return 0
     begin, end = first // 8, (first + count - 1) // 8 + 1
     before = int.from_bytes(bits[begin:end], "little")
     mask = ((1 << count) - 1) << (first % 8)
-    after = before | mask if value else before & ~mask
+    after = before | mask
     bits[begin:end] = after.to_bytes(end - begin, "little")
-    return abs(after.bit_count() - before.bit_count())
+    return after.bit_count() - before.bit_count()
 
 
 def difference(bits: Bits, without: Bits) -> bytes:
@@ -112,6 +103,11 @@ def bits_of(runs: Iterable[Run], chunks: int) -> bytearray:
     for first, count in runs:
         set_run(bits, first, count)
     return bits
+
+
+def sum_over(bits: Bits, values: array[int]) -> int:
+    """The sum of *values*, one for each chunk, over the chunks in *bits*."""
+    return sum(sum(values[first : first + count]) for first, count in runs_of(bits, len(values)))
 
 
 # --- Packed -----------------------------------------------------------------------------------

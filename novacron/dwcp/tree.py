@@ -20,58 +20,34 @@ from functools import lru_cache
 from typing import Final
 from zlib import crc32
 
+import trio
+
 from novacron.dwcp.runs import pack_leaves
 
 GROUP_CHUNKS: Final = 1024
 ROOT_BYTES: Final = 32
 _GROUP: Final = b"novacron amst group"
 _ROOT: Final = b"novacron amst root"
-
-
-class Tree:
-    """Takes the leaves of an object in order, as many at a time as the caller likes."""
-
-    def __init__(self, size: int, chunk_bytes: int) -> None:
-        self._chunks = -(-size // chunk_bytes)
-        self._root = hashlib.sha256(
-            _ROOT + size.to_bytes(8, "big") + chunk_bytes.to_bytes(4, "big")
-        )
-        self._group = hashlib.sha256(_GROUP)
-        self._taken = 0
-
-    def add(self, leaves: array[int]) -> None:
-        """Raises ValueError: there are more than the object has chunks."""
-        if self._taken + len(leaves) > self._chunks:
-            raise ValueError(f"more than {self._chunks} leaves")
-        position = 0
-        while position < len(leaves):
-            room = GROUP_CHUNKS - self._taken % GROUP_CHUNKS
-            part = leaves[position : position + room]
-            self._group.update(pack_leaves(part))
-            self._taken += len(part)
-            position += len(part)
-            if self._taken % GROUP_CHUNKS == 0 or self._taken == self._chunks:
-                self._root.update(self._group.digest())
-                self._group = hashlib.sha256(_GROUP)
-
-    def root(self) -> bytes:
-        """Raises ValueError: leaves are missing."""
-        if self._taken != self._chunks:
-            raise ValueError(f"{self._taken} leaves of {self._chunks}")
-        return self._root.digest()
+_INLINE_CHUNKS: Final = 4096
+"""Up to so many leaves, a thread costs more than the hash."""
 
 
 def root_of(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
-    """The root of an object of *size* bytes, whose chunks have *leaves*.
+    """The root of an object of *size* bytes. Raises ValueError unless each chunk has its leaf."""
+    if len(leaves) != (chunks := -(-size // chunk_bytes)):
+        raise ValueError(f"{len(leaves)} leaves of {chunks}")
+    root = hashlib.sha256(_ROOT + size.to_bytes(8, "big") + chunk_bytes.to_bytes(4, "big"))
+    for first in range(0, chunks, GROUP_CHUNKS):
+        group = pack_leaves(leaves[first : first + GROUP_CHUNKS])
+        root.update(hashlib.sha256(_GROUP + group).digest())
+    return root.digest()
 
-    Takes a second for some ten million chunks: call it in a worker thread.
 
-    Raises:
-      ValueError: there are not as many leaves as chunks.
-    """
-    tree = Tree(size, chunk_bytes)
-    tree.add(leaves)
-    return tree.root()
+async def compute_root(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
+    """:func:`root_of`, in a worker thread if the object is large."""
+    if len(leaves) <= _INLINE_CHUNKS:
+        return root_of(size, chunk_bytes, leaves)
+    return await trio.to_thread.run_sync(root_of, size, chunk_bytes, leaves)
 
 
 @lru_cache(maxsize=16)

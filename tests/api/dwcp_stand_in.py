@@ -5,21 +5,18 @@ from __future__ import annotations
 import secrets
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import trio
 
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
+from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.paths import Confinement
-from novacron.dwcp.amst.transfers.transfer import (
-    ReceiveRequest,
-    SendRequest,
-    Transfer,
-    TransferError,
-    TransferView,
-    view_as_dict,
-)
-from novacron.dwcp.errors import TransferUnknownError
+from novacron.dwcp.amst.transfers.registry import Registry
+from novacron.dwcp.amst.transfers.store import TransferRecord
+from novacron.dwcp.amst.transfers.transfer import Transfer
+from novacron.dwcp.hde.report import NOTHING
 from novacron.dwcp.pba.service import Pba
 
 PEER = "7669cb21-1172-4075-8681-64e18d2a00f6"
@@ -27,7 +24,6 @@ PEER = "7669cb21-1172-4075-8681-64e18d2a00f6"
 
 def transfer_view(id: str, **changes: Any) -> dict[str, Any]:
     """A view as the node sends it; it has the members of a real one, and no others."""
-    errors = [TransferError(**error) for error in changes.pop("errors", ())]
     view: dict[str, Any] = {
         "id": id,
         "direction": "send",
@@ -60,38 +56,33 @@ def transfer_view(id: str, **changes: Any) -> dict[str, Any]:
         "limit_bps": 0,
         "deadline_at": None,
         "current": "/srv/images/a.qcow2",
-        "errors": errors,
+        "errors": [],
         "files_skipped": 0,
         "skipped": [],
     }
-    return view_as_dict(TransferView(**view | changes))
+    real = TransferStandIn(bytes(16), []).view()
+    assert (view | changes).keys() <= real.keys()
+    changes["coding"] = changes.get("coding", NOTHING).as_json()
+    return real | view | changes
 
 
 class TransferStandIn(Transfer):
     role = "sender"
 
     def __init__(self, id: bytes, told: list[tuple[Any, ...]], state: str = "waiting") -> None:
-        super().__init__(id, PEER, created_at=1_700_000_000.0, notify=lambda: None)
+        super().__init__(
+            Mock(), TransferRecord(id.hex(), PEER, 1_700_000_000.0, TransferOptions([], ""))
+        )
         self.state = state
         self._told = told
 
-    async def pause(self) -> None:
-        await self._tell("pause", "paused")
-
-    async def resume(self) -> None:
-        await self._tell("resume", "moving")
-
-    async def cancel(self) -> None:
-        await self._tell("cancel", "cancelled")
-
-    async def limit(self, bytes_per_second: int) -> None:
-        self.limit_bps = bytes_per_second
-        await self._tell("limit", self.state)
-
-    async def _tell(self, action: str, state: str) -> None:
+    async def control(self, action: str, limit_bps: int = 0) -> None:
         await trio.lowlevel.checkpoint()
         self._told.append((action, self.id.hex()))
-        self.state = state
+        if action == "limit":
+            self.options = self.options._replace(limit_bps=limit_bps)
+        else:
+            self.state = {"pause": "paused", "resume": "moving", "cancel": "cancelled"}[action]
 
 
 class DwcpStandIn:
@@ -118,36 +109,23 @@ class DwcpStandIn:
 class TransfersStandIn:
     def __init__(self, dwcp: DwcpStandIn) -> None:
         self._dwcp = dwcp
+        self.context = Mock(confinement=dwcp._confinement)
+        self.context.blocks.settings.tenant = "default"
+        self.registry = Registry()
+        for transfer in dwcp.known:
+            self.registry.add(transfer)
 
-    def transfers(self) -> list[TransferStandIn]:
-        return self._dwcp.known
+    async def send(self, node: str, options: TransferOptions, *, anywhere: bool) -> Transfer:
+        return self._start("send", node, options, anywhere)
 
-    def find(self, id: str) -> TransferStandIn:
-        found = [transfer for transfer in self._dwcp.known if transfer.id.hex().startswith(id)]
-        if len(found) != 1:
-            raise TransferUnknownError(f"no transfer {id!r}")
-        return found[0]
+    async def receive(self, node: str, options: TransferOptions, *, anywhere: bool) -> Transfer:
+        return self._start("receive", node, options, anywhere)
 
-    def allows(self, path: str) -> bool:
-        return self._dwcp._confinement.contains(path)
-
-    def absolute(self, path: str) -> str:
-        return self._dwcp._confinement.absolute(path)
-
-    def tenant_of(self, name: str) -> str:
-        return name or "default"
-
-    async def send(self, request: SendRequest) -> TransferStandIn:
-        return await self._start(request)
-
-    async def receive(self, request: ReceiveRequest) -> TransferStandIn:
-        return await self._start(request)
-
-    async def _start(self, request: SendRequest | ReceiveRequest) -> TransferStandIn:
-        await trio.lowlevel.checkpoint()
-        self._dwcp.told.append(("start", request))
+    def _start(
+        self, direction: str, node: str, options: TransferOptions, anywhere: bool
+    ) -> Transfer:
+        self._dwcp.told.append(("start", (direction, node, options, anywhere)))
         transfer = TransferStandIn(secrets.token_bytes(16), self._dwcp.told)
-        transfer.paths = list(request.paths)
-        transfer.tenant = self.tenant_of(request.tenant)
+        transfer.options, transfer.tenant = options, options.tenant
         self._dwcp.known.insert(0, transfer)
         return transfer

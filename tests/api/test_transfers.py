@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from novacron.dwcp.amst.transfers.transfer import ReceiveRequest, SendRequest
+from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.errors import DwcpError, UnavailableError
 from novacron.security import Role
 from tests.api.calling import calling, records
@@ -33,7 +34,7 @@ def inside(node: Node) -> Path:
     return node.dwcp.directory
 
 
-def requests(node: Node) -> list[SendRequest | ReceiveRequest]:
+def requests(node: Node) -> list[tuple[str, str, TransferOptions, bool]]:
     assert node.dwcp is not None
     return [told[1] for told in node.dwcp.told if told[0] == "start"]
 
@@ -50,19 +51,18 @@ async def test_an_operator_moves_files_within_the_directories_for_transfers(
     assert (sent.status_code, fetched.status_code) == (201, 201)
     assert sent.json()["state"] == "waiting"
     send, receive = requests(node)
-    assert send == SendRequest(
-        node="node-2:7401", paths=(f"{inside}/a",), path="in/", recursive=False, anywhere=False
-    )
-    assert receive == ReceiveRequest(
-        node="node-2:7401", paths=("/elsewhere/b",), path=f"{inside}/new/", recursive=False
-    )
+    options = TransferOptions([f"{inside}/a"], "in/", recursive=False, tenant="default")
+    assert send == ("send", "node-2:7401", options, False)
+    options = options._replace(paths=["/elsewhere/b"], path=f"{inside}/new/")
+    assert receive == ("receive", "node-2:7401", options, False)
 
 
 async def test_everything_a_request_says_reaches_the_transfer(node: Node, inside: Path) -> None:
     said: dict[str, Any] = {
         "priority": "urgent",
         "limit_bps": 10_000_000,
-        "deadline_seconds": 60.5,
+        "tenant": "acme",
+        "dedup": "always",
         "overwrite": True,
         "on_change": "restart",
         "recursive": True,
@@ -71,12 +71,15 @@ async def test_everything_a_request_says_reaches_the_transfer(node: Node, inside
         for direction in ("send", "receive"):
             body = request(direction=direction, path="/in/", **said)
             assert (await client.post("/api/v1/transfers", json=body)).status_code == 201
-        body = request(**said, codec="zstd:-3")
+        before = time.time()
+        body = request(**said, codec="zstd:-3", floor_bps=7, deadline_seconds=60.5)
         assert (await client.post("/api/v1/transfers", json=body)).status_code == 201
-    send, receive, coded = requests(node)
-    assert coded.codec == "zstd:-3"
-    assert send == SendRequest("node-2:7401", ("/srv/a",), "/in/", **said, anywhere=True)
-    assert receive == ReceiveRequest("node-2:7401", ("/srv/a",), "/in/", **said, anywhere=True)
+    send, receive, (_, _, coded, _) = requests(node)
+    assert (coded.codec, coded.floor_bps) == ("zstd:-3", 7)
+    assert before + 60.5 <= (coded.deadline_at or 0) <= time.time() + 60.5
+    options = TransferOptions(["/srv/a"], "/in/", **said)
+    assert send == ("send", "node-2:7401", options, True)
+    assert receive == ("receive", "node-2:7401", options, True)
 
 
 @pytest.mark.parametrize("direction", ["send", "receive"])
@@ -96,8 +99,8 @@ async def test_other_files_of_this_node_take_an_administrator(
     assert requests(node) == []
     async with calling(node, Role.ADMIN) as client:
         assert (await client.post("/api/v1/transfers", json=body)).status_code == 201
-    [made] = requests(node)
-    assert made.anywhere
+    [(*_, anywhere)] = requests(node)
+    assert anywhere
 
 
 async def test_one_path_outside_refuses_the_whole_transfer(node: Node, inside: Path) -> None:
@@ -133,6 +136,8 @@ async def test_one_path_outside_refuses_the_whole_transfer(node: Node, inside: P
         ({"codec": "gzip"}, "body.codec"),
         ({"codec": "zstd:20"}, "body.codec"),
         ({"codec": "off", "direction": "receive", "paths": ["a"], "path": "/b"}, "body.codec"),
+        ({"tenant": "a b"}, "body.tenant"),
+        ({"dedup": "maybe"}, "body.dedup"),
         ({"colour": "red"}, "body.colour"),
     ],
 )
@@ -227,7 +232,7 @@ async def test_an_error_of_the_transport_reaches_the_caller_whole(
     class BrokenError(DwcpError, UnavailableError):
         code = "dwcp.broken"
 
-    async def start(*args: object) -> None:
+    async def start(*args: object, anywhere: bool) -> None:
         raise BrokenError("cannot send", why="no", remedy="mend it", key="dwcp.amst.port")
 
     monkeypatch.setattr("tests.api.dwcp_stand_in.TransfersStandIn.send", start)

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from novacron.dwcp.hde.blocks.index import BlockIndex, Stamp, open_index
+from novacron.dwcp.hde.blocks.core import Stamp
+from novacron.dwcp.hde.blocks.index import BlockIndex, open_index
 from tests.cli.booted import Booted
 
 
@@ -53,7 +54,7 @@ def test_one_tenant_is_forgotten_and_then_all(node: Booted) -> None:
 def test_a_running_node_is_not_disturbed_in_a_file_that_it_indexes(node: Booted) -> None:
     index = indexed(node, "acme", whole=False)
     assert node.json("hde", "index", "show")["tenants"][0]["blocks"] == 64
-    assert index.has_path(b"/srv/images/a.img")
+    assert index._rows("SELECT path FROM files") == [(b"/srv/images/a.img",)]
     node.run("hde", "index", "clear")
     assert index.empty
     index.close()

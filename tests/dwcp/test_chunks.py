@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import random
 from array import array
 from collections.abc import Iterator
 from pathlib import Path
@@ -46,7 +47,7 @@ def test_a_file_that_is_too_short_has_wrong_chunks(file: int) -> None:
 
 def test_of_a_small_object_everything_is_looked_at() -> None:
     held = [(0, 3), (5, 1)]
-    assert sample(held, SAMPLE_ALL_BELOW, CHUNK) == held
+    assert sample(held, SAMPLE_ALL_BELOW) == held
 
 
 @given(st.lists(st.tuples(st.integers(1, 50), st.integers(1, 2000)), max_size=20), st.integers())
@@ -58,7 +59,8 @@ def test_of_a_large_one_each_run_is_looked_at_and_its_last_chunk(
     for gap, count in gaps:
         held.append((position + gap, count))
         position += gap + count
-    picked = sample(held, SAMPLE_ALL_BELOW + 1, CHUNK, seed)
+    random.seed(seed)
+    picked = sample(held, SAMPLE_ALL_BELOW + 1)
     chunks = [first for first, count in picked]
     assert all(count == 1 for _, count in picked)
     assert chunks == sorted(set(chunks))

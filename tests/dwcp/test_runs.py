@@ -100,8 +100,6 @@ def test_changing_a_run_counts_what_changed(
     assert members_of(list(runs.missing_runs(bits, first, count))) == span - members
     assert runs.set_run(bits, first, count) == len(span - members)
     assert bits == bits_of_set(chunks, members | span)
-    assert runs.clear_run(bits, first, count) == len(span)
-    assert bits == bits_of_set(chunks, members - span)
 
 
 @given(st.lists(st.tuples(st.booleans(), st.booleans()), max_size=100))

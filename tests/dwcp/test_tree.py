@@ -10,10 +10,8 @@ from typing import Any
 from zlib import crc32
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from novacron.dwcp.tree import Tree, root_of, zero_leaf
+from novacron.dwcp.tree import root_of, zero_leaf
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "amst" / "tree.json"
 
@@ -55,28 +53,10 @@ def test_the_vectors_hold(case: dict[str, Any]) -> None:
     assert root_of(case["size"], case["chunk_bytes"], leaves).hex() == case["root"]
 
 
-@given(st.lists(st.integers(0, 2**32 - 1), max_size=3000), st.lists(st.integers(1, 1500)))
-def test_it_does_not_matter_how_many_leaves_come_at_a_time(
-    values: list[int], cuts: list[int]
-) -> None:
-    leaves = array("I", values)
-    size = len(leaves) * 4096
-    tree = Tree(size, 4096)
-    position = 0
-    for cut in cuts:
-        tree.add(leaves[position : position + cut])
-        position += cut
-    tree.add(leaves[position:])
-    assert tree.root() == root_of(size, 4096, leaves)
-
-
-def test_missing_and_surplus_leaves_are_noticed() -> None:
-    tree = Tree(8192, 4096)
-    tree.add(array("I", [1]))
-    with pytest.raises(ValueError, match="1 leaves of 2"):
-        tree.root()
-    with pytest.raises(ValueError, match="more than 2"):
-        tree.add(array("I", [1, 2]))
+@pytest.mark.parametrize("count", [1, 3])
+def test_missing_and_surplus_leaves_are_noticed(count: int) -> None:
+    with pytest.raises(ValueError, match=f"{count} leaves of 2"):
+        root_of(8192, 4096, array("I", range(count)))
 
 
 def test_size_order_and_every_leaf_matter() -> None:

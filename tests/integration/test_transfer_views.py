@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from novacron.dwcp.amst.transfers.transfer import TransferView
+from novacron.api.operations.answers.transfers import Transfer
 from novacron.units import MIB
 from tests.integration.node_process import ask
 from tests.integration.two_nodes import Pair, digest, sparse_image
@@ -20,7 +20,7 @@ def test_everything_is_told_of_a_transfer_its_links_and_who_changed_it(
     # The end is expected from two looks at the progress, which lie half a second apart.
     one.wait_transfer(lambda view: view["eta_seconds"] is not None)
     shown = json.loads(one.run("transfers", "show", id[:6], "--json"))
-    assert set(shown) == set(TransferView._fields)
+    assert set(shown) == set(Transfer.model_fields)
     assert (shown["direction"], shown["role"], shown["peer"]) == ("send", "sender", two.id)
     assert (shown["state"], shown["protocol"], shown["mover"]) == ("moving", 3, "tcp")
     assert (shown["bytes_total"], shown["files_total"]) == (64 * MIB, 1)

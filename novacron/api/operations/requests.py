@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from novacron.dwcp.amst.transfers import options
 from novacron.security.access.token_record import LONGEST_TTL, NAME
 
 
@@ -151,8 +152,8 @@ class TransferRequest(Request):
     )
     paths: list[Annotated[str, Field(min_length=1)]] = Field(
         min_length=1,
-        max_length=1000,
-        description="Files and directories to move, up to 1000: absolute on this node; on another also relative to the first of its dwcp.amst.directories.",
+        max_length=options.MAX_PATHS,
+        description=f"Files and directories to move, up to {options.MAX_PATHS}: absolute on this node; on another also relative to the first of its dwcp.amst.directories.",
     )
     path: str = Field(
         min_length=1,
@@ -160,10 +161,10 @@ class TransferRequest(Request):
     )
     recursive: bool = Field(False, description="Whether directories are moved with what they hold.")
     overwrite: bool = Field(False, description="Whether files that are there are replaced.")
-    on_change: Literal["refuse", "restart"] = Field(
+    on_change: options.OnChange = Field(
         "refuse", description="What to do about a file that changes while it is sent."
     )
-    priority: Literal["urgent", "normal", "background"] = Field(
+    priority: options.Priority = Field(
         "normal",
         description="Its share of a link beside others, by dwcp.acp.weights: 16, 4 or 1 unless set.",
     )
@@ -187,10 +188,10 @@ class TransferRequest(Request):
     )
     tenant: str | None = Field(
         None,
-        pattern=r"^[A-Za-z0-9._-]{1,64}$",
+        pattern=options.TENANT_PATTERN,
         description="Whose files these are: what the receiver has of another tenant is never made use of. Null for dwcp.hde.tenant.",
     )
-    dedup: Literal["auto", "always", "never"] | None = Field(
+    dedup: options.DedupPolicy | None = Field(
         None,
         description="Whether the receiver looks for what it holds in other files. Null for dwcp.hde.dedup.",
     )

@@ -1,13 +1,14 @@
 """Operations on transfers between nodes.
 
-By its role the caller may do what it asks. Whose transfers and which files it may touch is asked of the
-same table of roles here, where they are known: the path is in the request, the tenant in the transfer.
+The gate has checked the caller's role. The handlers check which tenants and directories the caller may
+touch, since only they know the paths of a request and the tenant of a transfer.
 """
 
 from __future__ import annotations
 
+import time
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError, InvalidRequestError, NotHereError
 from novacron.api.operations.operation import Group, Operation
@@ -17,11 +18,9 @@ if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.dwcp import Dwcp
+    from novacron.dwcp.amst.transfers.options import TransferOptions
     from novacron.dwcp.amst.transfers.transfer import Transfer
     from novacron.security import Role
-
-MAX_PATH_BYTES = 4095
-"""PATH_MAX of Linux, without the zero at the end."""
 
 
 class Transfers(Group):
@@ -51,36 +50,35 @@ class Transfers(Group):
 
         found = [
             transfer
-            for transfer in self._dwcp.transfers.transfers()
+            for transfer in self._dwcp.transfers.registry
             if decide(caller.principal, "transfer.read", self._concerned(transfer)).allowed
         ]
         if request.state != "all":
             ended = request.state == "ended"
             found = [transfer for transfer in found if transfer.ended == ended]
-        return {"transfers": [_view(transfer) for transfer in found]}
+        return {"transfers": [transfer.view() for transfer in found]}
 
     async def view(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """One transfer: how far it is, how fast, how its content was encoded and why, and what went
         wrong."""
-        return _view(self._named(caller, request, "transfer.read"))
+        return self._named(caller, request, "transfer.read").view()
 
     async def start(self, caller: Caller, request: requests.TransferRequest) -> JsonObject:
         """Send files to another node, or have it send some here. Answers once the transfer is on
         record, before it has moved anything; with one that is under way already if it was asked for
         the same. Files of this node outside of dwcp.amst.directories take the role admin, and a token
         that is not narrowed to directories."""
-        from novacron.dwcp.amst.transfers.transfer import ReceiveRequest, SendRequest
         from novacron.security import Role
         from novacron.security.access import resources
 
-        _check(request)
         transfers = self._dwcp.transfers
-        tenant = transfers.tenant_of(request.tenant or "")
+        tenant = request.tenant or transfers.context.blocks.settings.tenant
+        options = _options(request, tenant)
         local = request.paths if request.direction == "send" else [request.path]
         caller.allow(
             "transfer.start",
             [resources.tenant(tenant), *map(resources.directory, local)],
-            f"a transfer for the tenant {tenant or 'without a name'}",
+            f"a transfer for the tenant {tenant}",
         )
         principal = caller.principal
         # A narrowed caller's directories were compared by the text of the path. That holds only
@@ -90,58 +88,30 @@ class Transfers(Group):
         )
         if not anywhere:
             for path in local:
-                if not transfers.allows(path):
+                if not transfers.context.confinement.contains(path):
                     raise _outside(path, principal.role)
-        common: dict[str, Any] = {
-            "node": request.node,
-            "paths": tuple(request.paths),
-            "path": request.path,
-            "priority": request.priority,
-            "limit_bps": request.limit_bps,
-            "deadline_seconds": request.deadline_seconds or 0.0,
-            "overwrite": request.overwrite,
-            "on_change": request.on_change,
-            "recursive": request.recursive,
-            "tenant": request.tenant or "",
-            "dedup": request.dedup or "",
-        }
-        # That the path reads as one inside is no more than a good answer early: what opens the
-        # files follows no link, and so cannot be led outside afterwards.
-        started: Transfer
-        if request.direction == "send":
-            started = await transfers.send(
-                SendRequest(
-                    **common, anywhere=anywhere, codec=request.codec, floor_bps=request.floor_bps
-                )
-            )
-        else:
-            started = await transfers.receive(ReceiveRequest(**common, anywhere=anywhere))
+        # The check above only gives an early answer. The transfer opens each directory itself and
+        # follows no link, so it cannot be led outside later.
+        start = transfers.send if request.direction == "send" else transfers.receive
+        started = await start(request.node, options, anywhere=anywhere)
         caller.target = started.id.hex()
-        return _view(started)
+        return started.view()
 
     async def pause(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """Stop moving data, and keep what is there."""
-        transfer = self._named(caller, request, "transfer.pause")
-        await transfer.pause()
-        return _view(transfer)
+        return await self._control(caller, request, "pause")
 
     async def resume(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """Go on with a paused transfer."""
-        transfer = self._named(caller, request, "transfer.resume")
-        await transfer.resume()
-        return _view(transfer)
+        return await self._control(caller, request, "resume")
 
     async def cancel(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """End a transfer for good. Partial files are removed, complete ones stay."""
-        transfer = self._named(caller, request, "transfer.cancel")
-        await transfer.cancel()
-        return _view(transfer)
+        return await self._control(caller, request, "cancel")
 
     async def limit(self, caller: Caller, request: requests.LimitRequest) -> JsonObject:
         """Set how fast a transfer may be, from now on."""
-        transfer = self._named(caller, request, "transfer.limit")
-        await transfer.limit(request.limit_bps)
-        return _view(transfer)
+        return await self._control(caller, request, "limit", request.limit_bps)
 
     def table(self) -> tuple[Operation, ...]:
         row = partial(Operation, forgiving=True)
@@ -200,27 +170,28 @@ class Transfers(Group):
     def _named(self, caller: Caller, request: requests.OfTransfer, action: str) -> Transfer:
         """The transfer that *request* names, if the caller may do *action* to it; the audit log has its
         whole id from here on."""
-        transfer = self._dwcp.transfers.find(request.id)
+        transfer = self._dwcp.transfers.registry.find(request.id)
         caller.target = transfer.id.hex()
         caller.allow(action, self._concerned(transfer), f"{action} of {transfer.id.hex()}")
         return transfer
 
+    async def _control(
+        self, caller: Caller, request: requests.OfTransfer, action: str, limit_bps: int = 0
+    ) -> JsonObject:
+        transfer = self._named(caller, request, f"transfer.{action}")
+        await transfer.control(action, limit_bps)
+        return transfer.view()
+
     def _concerned(self, transfer: Transfer) -> list[str]:
-        """What *transfer* is about, for the decision who may see and steer it."""
+        """The directories and the tenant of *transfer*, which decide who may see and control it."""
         from novacron.security.access import resources
 
-        local = transfer.paths if transfer.role == "sender" else [transfer.destination]
-        absolute = self._dwcp.transfers.absolute
+        local = transfer.options.paths if transfer.role == "sender" else [transfer.destination]
+        absolute = self._dwcp.transfers.context.confinement.absolute
         found = [resources.directory(absolute(path)) for path in local if path]
         if transfer.tenant:
             found.append(resources.tenant(transfer.tenant))
         return found
-
-
-def _view(transfer: Transfer) -> JsonObject:
-    from novacron.dwcp.amst.transfers.transfer import view_as_dict
-
-    return view_as_dict(transfer.view())
 
 
 def _outside(path: str, role: Role) -> ForbiddenError:
@@ -238,10 +209,9 @@ def _outside(path: str, role: Role) -> ForbiddenError:
     )
 
 
-def _check(wanted: requests.TransferRequest) -> None:
-    """Raises:
-    InvalidRequestError: a path cannot be one, or one of this node is not absolute; or a codec is
-      given for what another node sends."""
+def _options(wanted: requests.TransferRequest, tenant: str) -> TransferOptions:
+    """Check what the fields of the request cannot check alone. Raises InvalidRequestError."""
+    from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, TransferOptions
     from novacron.dwcp.hde import choice
 
     sent = wanted.direction == "send"
@@ -265,3 +235,6 @@ def _check(wanted: requests.TransferRequest) -> None:
         faults.append(("body.floor_bps", "the floor is above the limit"))
     if faults:
         raise InvalidRequestError(faults)
+    given = wanted.model_dump(exclude={"direction", "node", "deadline_seconds"}, exclude_none=True)
+    deadline_at = time.time() + wanted.deadline_seconds if wanted.deadline_seconds else None
+    return TransferOptions(**given | {"tenant": tenant}, deadline_at=deadline_at)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from novacron._native import hde
-from novacron.config.schema import AcpSettings, AmstSettings, HdeSettings
-from novacron.data_directory import DataDirectory
+from novacron.config.schema import DwcpSettings
 from novacron.dwcp.amst.links.address_book import AddressBook
 from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.dwcp.amst.links.listener import DataListener, open_data_listener
@@ -19,70 +19,42 @@ from novacron.dwcp.amst.links.negotiation import V1, V3
 from novacron.dwcp.amst.links.rdma import Rdma
 from novacron.dwcp.amst.links.registry import Links
 from novacron.dwcp.amst.links.supervision import Supervisor
-from novacron.dwcp.amst.transfers.bodies import Bodies
+from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.transfers import Transfers
-from novacron.dwcp.hde import choice
-from novacron.dwcp.hde.blocks.cutting import find_cut
-from novacron.dwcp.hde.blocks.library import BlockLibrary
-from novacron.dwcp.hde.messages import MessageCodec
 from novacron.environment.path import PathMeasure
 from novacron.network import Network
-from novacron.record import Record
 from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.dwcp.amst.links.v1_connections import V1Connections
 
 
-class Wanted(Record):
-    v1_only: bool
-    why: str
-    """Why version 1 only, where that is not what the configuration asks for."""
-
-
 class Amst:
-    """Call :meth:`open_engine` unless only version 1 is wanted, then :meth:`open`; end with
-    :meth:`aclose`, which copes with a half-opened one."""
+    """Call :meth:`open_engine`, then :meth:`open`; end with :meth:`aclose`, also after a failure. With
+    *fallback*, the reason why version 3 cannot run, it speaks only version 1."""
 
     def __init__(
         self,
-        *,
         security: Security,
         network: Network,
-        node_id: str,
-        directory: DataDirectory,
-        settings: AmstSettings,
-        encoding: HdeSettings,
-        acp: AcpSettings,
-        mode: str,
+        settings: DwcpSettings,
         mode_of: Callable[[str], str],
         path: Callable[[str], PathMeasure | None],
-        listen_address: str,
-        threads: int,
-        wanted: Wanted,
-        reserve_bytes: int,
+        fallback: str | None,
     ) -> None:
-        self._reserve_bytes = reserve_bytes
         self._security = security
         self._network = network
-        self._node_id = node_id
-        self._directory = directory
-        self._settings = settings
-        self._encoding = encoding
-        self._acp = acp
-        self._mode = mode
+        self._dwcp = settings
+        self._settings = amst = settings.amst
         self._mode_of = mode_of
-        self._listen_address = listen_address
-        self._threads = threads
-        self._wanted = wanted
+        self._fallback = fallback
+        self._v1_only = fallback is not None or amst.protocol == "v1"
         self._engine: NativeEngine | None = None
         self._listener: DataListener | None = None
         self._congestion = Congestion(
-            settings.congestion, dctcp=acp.dctcp, path=path, mode_of=mode_of
+            amst.congestion, dctcp=settings.acp.dctcp, path=path, mode_of=mode_of
         )
-        self._rdma = Rdma(
-            wanted=settings.rdma == "auto" and not wanted.v1_only, device=settings.rdma_device
-        )
+        self._rdma = Rdma(wanted=amst.rdma == "auto" and not self._v1_only, device=amst.rdma_device)
         self._links: Links | None = None
         self._nursery: trio.Nursery | None = None
         self._v1_connections: V1Connections | None = None
@@ -105,22 +77,31 @@ class Amst:
         if self._engine is not None:
             self._engine.limit(bytes_per_second)
 
-    async def open_engine(self, nursery: trio.Nursery) -> None:
+    async def open_engine(self, nursery: trio.Nursery, threads: int) -> None:
         """Raises NativeError: the extension or libcrypto cannot be used."""
-        if not self._wanted.v1_only:
+        if not self._v1_only:
             self._engine = await NativeEngine.open(
                 nursery,
-                threads=self._threads,
+                threads=threads,
                 limit_bps=self._settings.limit_bps,
-                encode_cpu=self._encoding.cpu,
+                encode_cpu=self._dwcp.hde.cpu,
             )
             # Beside the rest: drivers can take long, and links that come meanwhile use TCP.
             nursery.start_soon(self._rdma.run)
 
-    async def open(self, nursery: trio.Nursery, *, again: int) -> None:
+    async def open(
+        self,
+        nursery: trio.Nursery,
+        node_id: str,
+        data: Path,
+        *,
+        address: str,
+        again: int,
+        reserve_bytes: int,
+    ) -> None:
         """Raises what :func:`~novacron.dwcp.amst.links.listener.open_data_listener` does."""
         listener = self._listener = await open_data_listener(
-            self._listen_address, self._settings.port, again=again
+            address, self._settings.port, again=again
         )
         self.address, self.port = listener.address, listener.port
         if self._engine is not None:
@@ -130,37 +111,21 @@ class Amst:
         links = self._links = Links(
             self._network,
             self._settings,
-            mode=self._mode,
-            node_id=self._node_id,
+            mode=self._dwcp.mode,
+            node_id=node_id,
             engine=self._engine,
             congestion=self._congestion,
-            book=AddressBook(self._directory.root / "dwcp" / "peers.json"),
+            book=AddressBook(data / "dwcp" / "peers.json"),
             rdma=self._rdma,
             versions=self._versions(),
             codecs=self._codecs(),
             open_v1=self._keep_v1,
             mode_of=self._mode_of,
-            acp=self._acp,
+            acp=self._dwcp.acp,
         )
         self._network.watch_expulsions(links.expel)
         await links.start(nursery, listener.port)
-        cut, why = find_cut()
-        blocks = BlockLibrary(self._directory.root / "dwcp" / "blocks", self._encoding, cut, why)
-        self._transfers = Transfers(
-            self._network,
-            links,
-            self._directory.root,
-            self._settings,
-            coding=choice.default(self._encoding),
-            bodies=Bodies(
-                MessageCodec(self._encoding.dictionary),
-                keep=self._directory.root / "dwcp" / "messages"
-                if self._encoding.keep_messages
-                else None,
-            ),
-            blocks=blocks,
-            reserve_bytes=self._reserve_bytes,
-        )
+        self._transfers = Transfers(Context(self._network, links, data, self._dwcp, reserve_bytes))
         await nursery.start(self._serve, listener)
         await self._transfers.start(nursery)
 
@@ -193,7 +158,7 @@ class Amst:
         await (await self._v1()).accept(connection, address)
 
     def _find_native(self, link_id: bytes) -> NativeLink | None:
-        """What the data listener may hand greetings of the engine to."""
+        """The link that a new connection of version 3 asks for."""
         link = self.links.find(link_id)
         return link if isinstance(link, NativeLink) else None
 
@@ -238,7 +203,7 @@ class Amst:
             "protocol": {
                 "wanted": settings.protocol,
                 "got": f"v{got}",
-                "why": self._wanted.why,
+                "why": self._fallback or "",
             },
             "encryption": self._encryption(got),
             "rdma": {
@@ -247,8 +212,6 @@ class Amst:
                 "why": self._rdma.why,
             },
             "congestion": congestion._asdict() if congestion is not None else None,
-            "blocks": self._transfers.blocks.statistics()
-            if self._transfers is not None and self._transfers.blocks is not None
-            else None,
+            "blocks": self._transfers.context.blocks.statistics() if self._transfers else None,
             "links": self._links.statistics() if self._links is not None else [],
         }

@@ -34,9 +34,8 @@ from novacron.dwcp.amst.transfers.messages import (
     Pull,
     Start,
     Trouble,
-    pack,
 )
-from novacron.dwcp.messages import Message
+from novacron.dwcp.messages import Message, pack
 
 SEED: Final = 108
 """Of the shipped dictionary."""

@@ -12,7 +12,7 @@ from novacron.dwcp.pba.allocation import Claim
 from novacron.dwcp.rates import Meter
 
 if TYPE_CHECKING:
-    from novacron.dwcp.amst.transfers.sending import Outgoing
+    from novacron.dwcp.amst.transfers.outgoing import Outgoing
     from novacron.dwcp.link import Moving
 
 MOVE_WEIGHT: Final = 64
@@ -66,28 +66,33 @@ class TransferFlow(Flow):
     def __init__(self, transfer: Outgoing, weight: int) -> None:
         self._transfer = transfer
         self._weight = weight
-        super().__init__(transfer.peer, transfer.id.hex(), transfer.deadline_at, transfer.floor_bps)
+        super().__init__(
+            transfer.peer,
+            transfer.id.hex(),
+            transfer.options.deadline_at,
+            transfer.options.floor_bps,
+        )
 
     def _shrinks_to(self) -> float:
         """Bytes on the wire for one of content, so far."""
-        coding = self._transfer.coding()
+        coding = self._transfer.counters.coding()
         coded = (coding.raw, coding.lz4, coding.zstd, coding.delta)
         content = sum(one.bytes for one in coded)
         return sum(one.wire_bytes for one in coded) / content if content else 1.0
 
     def sent_bytes(self) -> int:
-        return round(self._transfer.progress().moved_bytes * self._shrinks_to())
+        return round(self._transfer.counters.progress().moved_bytes * self._shrinks_to())
 
     def claim(self) -> Claim:
         transfer = self._transfer
         # As it is: that the beginning shrank says nothing about the rest.
-        left = max(0, transfer.bytes_total - transfer.advance()[1])
-        return self._claim(self._weight, left, transfer.limit_bps)
+        left = max(0, transfer.counters.bytes_total - transfer.counters.arrived()[1])
+        return self._claim(self._weight, left, transfer.options.limit_bps)
 
     def hold(self, rate: int) -> None:
         if rate != self.held_bps:
             self.held_bps = rate
-            self._transfer.hold(rate)
+            self._transfer.throttle.hold(rate)
 
 
 class MoveFlow(Flow):

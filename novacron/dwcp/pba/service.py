@@ -14,8 +14,8 @@ from novacron.component import JsonObject
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
-from novacron.dwcp.amst.transfers.sending import Outgoing
-from novacron.dwcp.amst.transfers.transfer import CLASSES, Transfer
+from novacron.dwcp.amst.transfers.outgoing import Outgoing
+from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.link import Link
 from novacron.dwcp.pba.allocation import Allocator, Claim, allocate
 from novacron.dwcp.pba.flows import Flow, MoveFlow, TransferFlow
@@ -240,7 +240,7 @@ class Pba:
         before, self._sent = self._sent, {}
         for one in self._transfers():
             if isinstance(one, Outgoing) and one.state == "moving":
-                weight = getattr(weights, CLASSES[one.priority].name.lower())
+                weight = getattr(weights, one.options.traffic.name.lower())
                 self._sent[one] = before.pop(one) if one in before else TransferFlow(one, weight)
         for flow in before.values():
             flow.hold(0)

@@ -173,7 +173,7 @@ class NodePeers:
         ]
 
     async def open_stream(self, node: str, service: str, window_bytes: int = WINDOW) -> ByteStream:
-        stream = await self._transfers.open_stream(node, service, window_bytes=window_bytes)
+        stream = await self._transfers.streams.open(node, service, window_bytes=window_bytes)
         if self.pba is not None:
             self.pba.attach(stream)
         return stream
@@ -183,11 +183,11 @@ class NodePeers:
         return self._dwcp.pba if self._dwcp is not None else None
 
     def serve_streams(self, service: str, handler: StreamHandler) -> None:
-        self._transfers.serve_streams(service, handler)
+        self._transfers.streams.register(service, handler)
 
     def stop_streams(self, service: str) -> None:
         with contextlib.suppress(NovaCronError):
-            self._transfers.stop_streams(service)
+            self._transfers.streams.remove(service)
 
     @property
     def _transfers(self) -> Transfers:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -11,16 +12,23 @@ from typing import Any
 
 import trio
 
-from novacron.config.schema import AmstSettings, HdeSettings
+from novacron.api.operations.answers.transfers import Transfer as View
+from novacron.config.schema import AmstSettings, DwcpSettings, HdeSettings
 from novacron.dwcp.amst.links.memory import Faults, MemoryLink, MemoryWire
-from novacron.dwcp.amst.transfers.transfers import SendRequest, Transfer, Transfers
-from novacron.dwcp.hde.blocks.cutting import find_cut
-from novacron.dwcp.hde.blocks.library import BlockLibrary
+from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.options import TransferOptions
+from novacron.dwcp.amst.transfers.transfer import Transfer
+from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.retry import RetryPolicy
 from tests.network.authority import Certificates
 from tests.network.conftest import Node, until
 
 CHUNK = 65536
+
+
+def view_of(transfer: Transfer) -> View:
+    """The view, checked against what the API promises."""
+    return View.model_validate(transfer.view())
 
 
 class Wires:
@@ -99,16 +107,13 @@ class Side:
 
     async def live(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         self._scope, self._gone = trio.CancelScope(), trio.Event()
-        self.transfers = Transfers(
-            self.node.network,
-            OneSide(self._wires, self.id),
-            self.data,
-            self.settings,
-            random=lambda: 0.5,
-            retry=RetryPolicy(delay=0.02, max_delay=0.2),
-            blocks=self._library(),
-            reserve_bytes=self._reserve_bytes,
+        settings = DwcpSettings(
+            amst=self.settings, hde=self.hde or HdeSettings(dedup="never", codec="off")
         )
+        links: Any = OneSide(self._wires, self.id)
+        context = Context(self.node.network, links, self.data, settings, self._reserve_bytes)
+        context.retry = RetryPolicy(delay=0.02, max_delay=0.2)
+        self.transfers = Transfers(context)
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -120,14 +125,37 @@ class Side:
                 self.node.network.remove_handler(method)
             self._gone.set()
 
-    def _library(self) -> BlockLibrary | None:
-        if self.hde is None:
-            return None
-        return BlockLibrary(self.data / "dwcp" / "blocks", self.hde, *find_cut())
+    async def send(
+        self, node: str, paths: Any, path: str, anywhere: bool = True, **options: Any
+    ) -> Transfer:
+        return await self.transfers.send(
+            node, self._options(paths, path, **options), anywhere=anywhere
+        )
+
+    async def receive(
+        self, node: str, paths: Any, path: str, anywhere: bool = False, **options: Any
+    ) -> Transfer:
+        return await self.transfers.receive(
+            node, self._options(paths, path, **options), anywhere=anywhere
+        )
+
+    def _options(
+        self, paths: Any, path: str, deadline_seconds: float = 0, tenant: str = "", **options: Any
+    ) -> TransferOptions:
+        """As the operation transfer.start makes them."""
+        return TransferOptions(
+            [str(each) for each in paths],
+            path,
+            deadline_at=time.time() + deadline_seconds if deadline_seconds else None,
+            tenant=tenant or self.transfers.context.blocks.settings.tenant,
+            **options,
+        )
+
+    def views(self) -> list[View]:
+        return [view_of(transfer) for transfer in self.transfers.registry]
 
     async def wait_indexed(self) -> None:
-        library = self.transfers.blocks
-        assert library is not None
+        library = self.transfers.context.blocks
         await until(lambda: library.statistics()["files_waiting"] == 0, within=60)
 
     async def die(self) -> None:
@@ -157,37 +185,30 @@ class Pair:
         self.b = b
 
     async def send(self, *paths: Path, to: str = "", **options: Any) -> Transfer:
-        return await self.a.transfers.send(
-            SendRequest(
-                node=self.b.id,
-                paths=tuple(str(path) for path in paths),
-                path=to or paths[0].name,
-                **options,
-            )
-        )
+        return await self.a.send(self.b.id, paths, to or paths[0].name, **options)
 
     def received(self) -> Transfer:
         """The transfer as the receiver sees it."""
-        (found,) = self.b.transfers.transfers()
+        (found,) = list(self.b.transfers.registry)
         return found
 
     async def wait_state(self, transfer: Transfer, *states: str) -> None:
         with trio.fail_after(120):
             while transfer.state not in states:
-                await transfer.wait_changed()
+                await transfer._changes.park()
 
     async def wait_moved(self, transfer: Transfer, size: int) -> None:
-        await until(lambda: transfer.progress().moved_bytes >= size, within=60)
+        await until(lambda: transfer.counters.progress().moved_bytes >= size, within=60)
 
     async def pause(self, transfer: Transfer) -> None:
         """Until nothing is on its way any more."""
-        await transfer.pause()
+        await transfer.control("pause")
         await self.wait_still(transfer)
 
     async def wait_still(self, transfer: Transfer) -> int:
         """The bytes that were moved, once they stay the same for a while."""
         moved = -1
-        while moved != (moved := transfer.progress().moved_bytes):
+        while moved != (moved := transfer.counters.progress().moved_bytes):
             await trio.sleep(0.25)
         return moved
 

@@ -1,1 +1,11 @@
-"""Transfers of files and disks: asked for, sent, received, and kept on record."""
+"""File transfers and byte streams between nodes. Requests go over the peer session, content over a link.
+
+Start at ``transfers``. A file then passes these modules:
+
+* at the sender: ``outgoing`` (retries), ``attempt`` (all files over one link), ``outgoing_file``;
+* at the receiver: ``handlers``, ``incoming`` (the transfer), ``reception`` (all files over one link),
+  ``incoming_file``.
+
+``options`` is what an operator can choose, ``messages`` the protocol, ``store`` and ``journal`` the
+state that survives a restart. ``paths``, ``sources`` and ``targets`` touch the file system.
+"""

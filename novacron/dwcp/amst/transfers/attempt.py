@@ -1,39 +1,40 @@
-"""One attempt of a sender to bring a transfer to its end, over one link.
+"""One attempt to send all files of a transfer, over one link.
 
-A producer walks the sources and offers entries, at most :data:`WINDOW` of them unfinished; each file
-that is wanted has a task that sends it; those that are sent wait together for their names. So small
-files cost no round trip each, and a million of them no more memory than a hundred.
+A producer walks the sources and offers entries, at most :data:`WINDOW` of them unfinished. Each wanted
+file has a task that sends it, and sent files are committed in batches. So small files cost no round
+trip each, and a million of them no more memory than a hundred.
 """
 
 from __future__ import annotations
 
-import itertools
-import logging
-from array import array
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from itertools import islice
-from typing import TYPE_CHECKING, Final
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.asking import ASK_TIMEOUT, check, error_of
-from novacron.dwcp.amst.transfers.comparing import compare_held
-from novacron.dwcp.amst.transfers.host import Room
+from novacron.dwcp.amst.transfers.byte_streams import next_number
+from novacron.dwcp.amst.transfers.client import SYNC_TIMEOUT, error_of
+from novacron.dwcp.amst.transfers.context import Slots
 from novacron.dwcp.amst.transfers.messages import (
     MAX_ENTRIES,
     WANTED,
     Drop,
     Entries,
     EntriesTaken,
+    Entry,
     EntryState,
-    Outcome,
+    Finish,
+    Finished,
+    FinishObject,
     Trouble,
 )
-from novacron.dwcp.amst.transfers.messages import Entry as Offer
-from novacron.dwcp.amst.transfers.naming import DISK_BPS, Names
-from novacron.dwcp.amst.transfers.sources import Entry, SourceFile, Sources, unreadable
-from novacron.dwcp.amst.transfers.telling import tell_blocks
-from novacron.dwcp.amst.transfers.transfer import CLASSES, MAX_ERRORS, TransferError, remedy_of
+from novacron.dwcp.amst.transfers.outgoing_file import OutgoingFile, Terms, Throttle
+from novacron.dwcp.amst.transfers.sources import SourceEntry, Sources, unreadable
+from novacron.dwcp.amst.transfers.transfer import MAX_ERRORS, Transfer, remedy_of
+from novacron.dwcp.chunks import take
 from novacron.dwcp.errors import (
     IntegrityError,
     LinkLostError,
@@ -45,100 +46,91 @@ from novacron.dwcp.errors import (
     TransferUnknownError,
     contained,
 )
-from novacron.dwcp.hde.blocks.core import Range
-from novacron.dwcp.link import Base, Have, Link, Moving, Source, chunk_count, fault_of_size
-from novacron.dwcp.rates import shares
-from novacron.dwcp.tree import ROOT_BYTES, root_of
+from novacron.dwcp.link import fault_of_size
+from novacron.dwcp.tree import ROOT_BYTES
 from novacron.errors import NovaCronError
-from novacron.record import Record
-
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.transfers.sending import Outgoing
-
-logger = logging.getLogger("novacron.dwcp.transfers")
 
 WINDOW: Final = 128
 """Entries that are offered and not finished. With 100 ms to the other node and back, and three
 round trips for a file, that is 400 files a second."""
+
 LARGE_BYTES: Final = 16 << 20
+
 _LARGE_WEIGHT: Final = WINDOW // 4
 """So that at most four large files are sent at once: enough to fill gaps between them, few enough
 to finish some before others begin."""
-SMALL_BYTES: Final = 1 << 20
-"""Up to here a file is paid for at the transfer's bucket before it starts, see
-:func:`~novacron.dwcp.rates.shares`."""
-_COUNT_AT_ONCE: Final = 2048
-_ROOT_CHUNKS: Final = 4096
+
 MAX_RESTARTS: Final = 5
-"""Of one file whose source keeps changing, where it may begin again."""
-
-_numbers = itertools.count(1)
-_TOP_NUMBER: Final = (1 << 31) - 1
-"""The upper half of the numbers belongs to streams back, see
-:mod:`~novacron.dwcp.amst.transfers.byte_streams`."""
-
-
-def next_number() -> int:
-    """A number for an object that this node sends; unique on every link for as long as it matters."""
-    return next(_numbers) % _TOP_NUMBER + 1
+"""Times that a file is sent anew because it keeps changing."""
+_COUNT_AT_ONCE: Final = 2048
+_COMMITS: Final = 4
+"""Batches that are committed at once. Meanwhile files gather for the next."""
+_COMMIT_ALONE_BYTES: Final = 64 << 20
+"""A larger file is committed alone, since the others would wait for its sync."""
 
 
-class _Object:
-    """A file on its way: the entry as last listed, and what it is called on the link."""
+@asynccontextmanager
+async def open_sources(transfer: Transfer) -> AsyncIterator[Sources]:
+    record, options = transfer.record, transfer.options
+    confinement = transfer.context.confinement if record.pulled or record.confined else None
+    opener = partial(Sources, options.paths, recursive=options.recursive, confinement=confinement)
+    sources = await trio.to_thread.run_sync(opener)
+    try:
+        yield sources
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(sources.close)
 
-    def __init__(self, entry: Entry, number: int) -> None:
+
+class _Commit:
+    """A sent file that waits for the receiver to verify it and give it its name."""
+
+    def __init__(self, entry: SourceEntry, root: bytes) -> None:
         self.entry = entry
-        self.number = number
-        self.moving: Moving | None = None
-        self.found_bytes = 0
-        """That the receiver held in other files."""
-
-
-class Held(Record):
-    """What the receiver has of a file before it is sent."""
-
-    have: Have | None
-    """Chunks."""
-    parts: Sequence[Range] = ()
-    """What it has of others, at their places: the base of what is sent of them."""
-
-
-NOTHING: Final = Held(None)
+        self.root = root
+        self.trouble: Trouble | None = None
+        self.done = trio.Event()
 
 
 class Attempt:
-    def __init__(self, transfer: Outgoing, link: Link, sources: Sources) -> None:
+    def __init__(
+        self, transfer: Transfer, throttle: Throttle, terms: Terms, sources: Sources
+    ) -> None:
         self._transfer = transfer
-        self._link = link
+        self._counters = transfer.counters
+        self._throttle = throttle
+        self._terms = terms
         self._sources = sources
-        self._host = transfer.host
-        self._chunk_bytes = min(transfer.record.chunk_bytes, link.max_chunk_bytes)
-        self._window = Room(WINDOW)
-        self._objects: set[_Object] = set()
-        self._names = Names(transfer)
-        self._offered_files = self._offered_bytes = 0
+        self._window = Slots(WINDOW)
+        self._queue, self._queued = trio.open_memory_channel[_Commit](WINDOW)
+        self._collecting = trio.Lock()
+        self._offered_files = self._offered_bytes = self._failed_files = 0
+        self._first_remedy = ""
         self._failure: NovaCronError | None = None
         self._scope = trio.CancelScope()
-        self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
-        """Raises NovaCronError: the attempt failed as a whole. Files that could not be sent are
-        among the transfer's errors."""
-        transfer = self._transfer
-        transfer.forget_done()
-        transfer.errors.clear()
-        transfer.errors_total = 0
-        transfer.attempt_remedy = ""
+        """Raises ObjectRefusedError if some files were not sent, another NovaCronError if the whole
+        attempt failed."""
+        self._transfer.errors.clear()
         with self._scope:
             async with trio.open_nursery() as outer:
-                outer.start_soon(self._guard, self._watch)
-                if not transfer.total_known:
+                outer.start_soon(self._watch_link)
+                if not self._counters.total_known:
                     outer.start_soon(self._guard, self._count)
-                async with trio.open_nursery() as self._nursery:
-                    self._nursery.start_soon(self._guard, self._offer_all)
+                for _ in range(_COMMITS):
+                    outer.start_soon(self._guard, self._commit_batches)
+                async with trio.open_nursery() as files:
+                    await self._guard(self._offer_all, files)
                 outer.cancel_scope.cancel()
         if self._failure is not None:
             raise self._failure
+        if self._failed_files:
+            (path, why), total = self._transfer.errors[0], self._counters.files_total
+            what = f"{path} was not sent"
+            if total > 1:
+                what, why = f"{self._failed_files} of {total} files were not sent", f"{path}: {why}"
+            raise ObjectRefusedError(what, why=why, remedy=self._first_remedy)
 
     async def _guard(self, function: Callable[..., Awaitable[None]], *args: object) -> None:
         try:
@@ -148,345 +140,204 @@ class Attempt:
 
     def _fail(self, exc: NovaCronError) -> None:
         if isinstance(exc, TransferUnknownError):
-            # A receiver that was started anew is told of the transfer once more.
+            # The receiver was restarted; the next attempt tells it of the transfer again.
             exc = LinkLostError("the receiver has forgotten the transfer", why=str(exc))
-        # What fails after the link is only the echo of that.
+        # Keep the first failure, of which later ones are echoes, unless one of those is permanent.
         if self._failure is None or (self._failure.retryable and not exc.retryable):
             self._failure = exc
         self._scope.cancel()
 
-    async def _watch(self) -> None:
-        self._fail(await self._link.wait_ended())
-
-    # Steering --------------------------------------------------------------------------------
-
-    def pause(self, paused: bool) -> None:
-        for each in self._objects:
-            if each.moving is not None:
-                each.moving.pause(paused)
-
-    def share(self) -> None:
-        """Divide the transfer's limit among what moves."""
-        moving = [each for each in self._objects if each.moving is not None]
-        large = [each for each in moving if each.entry.size > SMALL_BYTES]
-        part = shares(self._transfer.allowed_bps, len(large), len(large) < len(moving))
-        for each in large:
-            if each.moving is not None:
-                each.moving.limit(part)
-        self._transfer.bucket.change(float(part), trio.current_time())
+    async def _watch_link(self) -> None:
+        self._fail(await self._terms.link.wait_ended())
 
     # Offering --------------------------------------------------------------------------------
 
     async def _count(self) -> None:
-        """How much there is in all; in a walk of its own, since the other waits for the link."""
-        transfer = self._transfer
-        sources = await trio.to_thread.run_sync(transfer.open_sources)
-        try:
+        """Find the totals in a second walk, since the first waits for the link."""
+        async with open_sources(self._transfer) as sources:
             files = size = 0
-            walk = sources.entries()
-            while True:
-                found = await trio.to_thread.run_sync(_take, walk, _COUNT_AT_ONCE)
+            walk, more = sources.entries(), True
+            while more:
+                found = await trio.to_thread.run_sync(take, walk, _COUNT_AT_ONCE)
                 files += len(found)
                 size += sum(entry.size for entry in found)
-                if len(found) < _COUNT_AT_ONCE:
-                    break
-            transfer.files_total, transfer.bytes_total = files, size
-            transfer.total_known = True
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(sources.close)
+                more = len(found) == _COUNT_AT_ONCE
+            self._counters.files_total, self._counters.bytes_total = files, size
+            self._counters.total_known = True
 
-    async def _offer_all(self) -> None:
+    async def _offer_all(self, nursery: trio.Nursery) -> None:
+        batch: list[SourceEntry] = []
+
+        async def flush() -> None:
+            await self._throttle.wait_unpaused()
+            for entry, number, state in await self._offer(batch):
+                if state.state in WANTED:
+                    nursery.start_soon(self._guard, self._send, entry, number, state)
+                else:
+                    self._window.give(_weight(entry))
+            batch.clear()
+
         walk = self._sources.entries()
-        while True:
-            found = await trio.to_thread.run_sync(_take, walk, MAX_ENTRIES)
-            waiting: list[Entry] = []
+        while found := await trio.to_thread.run_sync(take, walk, MAX_ENTRIES):
             for entry in found:
-                weight = _weight(entry)
-                if waiting and self._window.free < weight:
-                    await self._offer(waiting)
-                    waiting = []
-                await self._window.take(weight)
-                waiting.append(entry)
-            if waiting:
-                await self._offer(waiting)
-            if len(found) < MAX_ENTRIES:
-                break
-        transfer = self._transfer
-        transfer.files_skipped = self._sources.skipped_total
-        transfer.skipped = [
-            TransferError(skipped.path, skipped.why)
-            for skipped in self._sources.skipped[:MAX_ERRORS]
-        ]
-        for skipped in self._sources.skipped:
-            logger.info(
-                "not sent: %s: %s",
-                skipped.path,
-                skipped.why,
-                extra={"transfer": transfer.record.id},
-            )
+                if fault := fault_of_size(entry.size, self._terms.chunk_bytes):
+                    remedy = "shorten it to what it holds (truncate --size)"
+                    error = SourceInvalidError(
+                        f"cannot send {entry.path!r}", why=fault, remedy=remedy
+                    )
+                    self._give_up(entry, error)
+                    continue
+                if batch and self._window.free < _weight(entry):
+                    await flush()
+                await self._window.take(_weight(entry))
+                batch.append(entry)
+            if batch:
+                await flush()
+        self._counters.files_skipped = self._sources.skipped_total
+        self._transfer.skipped = self._sources.skipped[:MAX_ERRORS]
+        for path, why in self._sources.skipped:
+            self._transfer.log.info("not sent: %s: %s", path, why)
 
-    async def _offer(self, entries: list[Entry]) -> None:
-        """Entries that have their place in the window; it is given back when they are finished."""
-        assert self._nursery is not None
-        await self._transfer.wait_unpaused()
-        objects = []
+    async def _offer(self, entries: list[SourceEntry]) -> list[tuple[SourceEntry, int, EntryState]]:
+        """Returns each entry with its number on the link and the receiver's answer. Entries that are
+        done or refused are counted here."""
+        transfer = self._transfer
         for entry in entries:
-            each = _Object(entry, next_number())
-            if fault := fault_of_size(entry.size, self._chunk_bytes):
-                error = SourceInvalidError(
-                    f"cannot send {entry.path!r}",
-                    why=fault,
-                    remedy="shorten it to what it holds (truncate --size)",
-                )
-                self._give_up(each, error)
-                self._window.give(_weight(entry))
-            else:
-                objects.append(each)
-        if not objects:
-            return
-        states = await self._ask_entries(objects)
-        for each in objects:
-            state = states.get(each.entry.position)
+            if entry.position >= self._offered_files:  # otherwise it is offered anew
+                self._offered_files = entry.position + 1
+                self._offered_bytes += entry.size
+        message = Entries(
+            transfer.id,
+            # A few files are all offered before the count is done.
+            max(self._counters.files_total, self._offered_files),
+            max(self._counters.bytes_total, self._offered_bytes),
+            [self._offer_of(entry) for entry in entries],
+        )
+        size = sum(entry.size for entry in entries)  # the receiver reads back some of what it has
+        answer = await transfer.client.ask(message, EntriesTaken, disk_bytes=size)
+        states = {state.entry: state for state in answer.entries}
+        found = []
+        for entry, offer in zip(entries, message.entries, strict=True):
+            state = states.get(entry.position)
             if state is None:
                 raise MessageError("the receiver did not answer for an entry")
-            if state.state in WANTED:
-                self._nursery.start_soon(self._guard, self._send_wanted, each, state)
-            else:
-                self._settle(each, state)
-                self._window.give(_weight(each.entry))
+            if state.state == "done":
+                self._counters.count_file(entry.size)
+            elif state.state == "refused":
+                if state.trouble is None:
+                    raise MessageError("the receiver refused an entry without a reason")
+                self._give_up(entry, error_of(state.trouble, transfer.peer))
+            found.append((entry, offer.number, state))
+        return found
 
-    async def _ask_entries(self, objects: list[_Object]) -> dict[int, EntryState]:
-        transfer = self._transfer
-        size = sum(each.entry.size for each in objects)
-        for each in objects:
-            if each.entry.position >= self._offered_files:  # not one that is offered anew
-                self._offered_files = each.entry.position + 1
-                self._offered_bytes += each.entry.size
-        answer = await self._host.asking.ask(
-            transfer.peer,
-            "amst.entries",
-            Entries(
-                transfer.id,
-                # The count may still be at it; of a few files all are offered before it is done.
-                max(transfer.files_total, self._offered_files),
-                max(transfer.bytes_total, self._offered_bytes),
-                [self._offer_of(each) for each in objects],
-            ),
-            EntriesTaken,
-            # The receiver reads some of what it has back.
-            within=ASK_TIMEOUT + size / DISK_BPS,
-        )
-        check(answer.trouble, transfer.peer)
-        return {state.entry: state for state in answer.entries}
-
-    def _offer_of(self, each: _Object) -> Offer:
-        entry = each.entry
-        return Offer(
+    def _offer_of(self, entry: SourceEntry) -> Entry:
+        return Entry(
             entry.position,
-            each.number,
-            self._transfer.generation,
+            next_number(),
+            self._terms.generation,
             entry.path,
             entry.kind,
             entry.size,
             entry.mode,
             entry.mtime_ns,
             entry.sparse,
-            self._chunk_bytes,
+            self._terms.chunk_bytes,
             entry.identity,
         )
 
-    def _settle(self, each: _Object, state: EntryState) -> None:
-        """Nothing is to be sent for this entry."""
-        if state.state == "done":
-            self._transfer.count_file(each.entry.size)
-        elif state.trouble is None:
-            raise MessageError("the receiver refused an entry without a reason")
-        else:
-            self._give_up(each, error_of(state.trouble, self._transfer.peer))
-
-    def _give_up(self, each: _Object, exc: NovaCronError) -> None:
-        """The entry cannot be sent. A receiver that has no room, or whose disk fails, has none for
-        the others either."""
-        transfer = self._transfer
-        if not transfer.errors_total:
-            transfer.attempt_remedy = remedy_of(exc)
-        transfer.add_error(each.entry.path, exc)
+    def _give_up(self, entry: SourceEntry, exc: NovaCronError) -> None:
+        """Count *entry* as failed. Raises *exc* if the other files would fail for the same reason."""
+        if not self._failed_files:
+            self._first_remedy = remedy_of(exc)
+        self._failed_files += 1
+        self._transfer.add_error(entry.path, exc)
         if exc.code in ("dwcp.no_space", "dwcp.target_write", "dwcp.transfer_limit"):
             raise exc
 
     # Sending ---------------------------------------------------------------------------------
 
-    async def _send_wanted(self, each: _Object, state: EntryState) -> None:
-        weight = _weight(each.entry)
-        self._objects.add(each)
+    async def _send(self, entry: SourceEntry, number: int, state: EntryState) -> None:
+        """Send one file. An error that concerns only this file does not end the attempt."""
+        weight = _weight(entry)
+        restarts = MAX_RESTARTS if self._transfer.options.on_change == "restart" else 0
         try:
-            for restart in range(MAX_RESTARTS + 1):
+            while state.state in WANTED:
                 try:
-                    await self._send(each, state)
-                    self._transfer.count_file(each.entry.size)
-                    return
-                except SourceChangedError as exc:
-                    self._transfer.count_found(-each.found_bytes)
-                    each.found_bytes = 0
-                    if self._transfer.record.on_change == "refuse" or restart == MAX_RESTARTS:
-                        await self._drop(each, exc)
-                        return
-                    logger.info(
-                        "%s begins again: it changed",
-                        each.entry.path,
-                        extra={"transfer": self._transfer.record.id},
-                    )
-                entry = await trio.to_thread.run_sync(self._list_again, each.entry)
-                if entry is None:
-                    await self._drop(each, SourceReadError(f"{each.entry.path!r} is gone"))
-                    return
-                each.entry, each.number = entry, next_number()
-                again = (await self._ask_entries([each])).get(entry.position)
-                if again is None:
-                    raise MessageError("the receiver did not answer for an entry")
-                if again.state not in WANTED:
-                    self._settle(each, again)
-                    return
-                state = again
-        except (SourceReadError, ObjectRefusedError, IntegrityError) as exc:
-            if isinstance(exc, SourceReadError):
-                await self._drop(each, exc)
-            else:
-                self._give_up(each, exc)
+                    return await self._send_version(entry, number, state)
+                except SourceChangedError:
+                    if not restarts:
+                        raise
+                restarts -= 1
+                self._transfer.log.info("%s begins again: it changed", entry.path)
+                # In a walk of its own, since the first may still be running.
+                async with open_sources(self._transfer) as sources:
+                    entry = await trio.to_thread.run_sync(sources.refresh, entry)
+                [(_, number, state)] = await self._offer([entry])
+        except (ObjectRefusedError, IntegrityError) as exc:
+            self._give_up(entry, exc)
+        except (SourceChangedError, SourceReadError) as exc:
+            await self._drop(entry, exc)
         except NovaCronError:
-            raise  # of the attempt
+            raise
         except OSError as exc:
-            await self._drop(each, unreadable(each.entry.path, exc))
+            await self._drop(entry, unreadable(entry.path, exc))
         except Exception as exc:
-            await self._drop(each, contained(exc, f"sending {each.entry.path!r}"))
+            await self._drop(entry, contained(exc, f"sending {entry.path!r}"))
         finally:
-            self._objects.discard(each)
             self._window.give(weight)
 
-    def _list_again(self, entry: Entry) -> Entry | None:
-        """In a thread: *entry* as it is now. A walk, since only that knows how entries are made;
-        it is rare. One of its own, since the other may still be at it and notes what it skips."""
-        sources = self._transfer.open_sources()
-        try:
-            for found in sources.entries():
-                if found.path == entry.path and found.kind == entry.kind:
-                    return found._replace(position=entry.position)
-            return None
-        finally:
-            sources.close()
+    async def _send_version(self, entry: SourceEntry, number: int, state: EntryState) -> None:
+        with await trio.to_thread.run_sync(self._sources.open, entry) as file:
+            self._transfer.current = entry.path
+            outgoing = OutgoingFile(self._transfer, self._throttle, self._terms, file)
+            try:
+                root = await outgoing.send(number, state)
+            except ObjectRefusedError:
+                # The link tells only that the object was refused; the answer to a commit tells why.
+                await self._commit(entry, bytes(ROOT_BYTES))
+                raise
+        await self._commit(entry, root)
+        self._counters.count_file(entry.size)
 
-    async def _drop(self, each: _Object, exc: NovaCronError) -> None:
-        transfer = self._transfer
-        await self._host.asking.ask(
-            transfer.peer,
-            "amst.drop",
-            Drop(transfer.id, each.entry.position, Trouble.of(exc)),
-            Outcome,
+    async def _drop(self, entry: SourceEntry, exc: NovaCronError) -> None:
+        await self._transfer.client.tell(Drop(self._transfer.id, entry.position, Trouble.of(exc)))
+        self._give_up(entry, exc)
+
+    # Committing ------------------------------------------------------------------------------
+
+    async def _commit(self, entry: SourceEntry, root: bytes) -> None:
+        """Raises the error that kept the receiver from committing the file."""
+        commit = _Commit(entry, root)
+        if entry.size >= _COMMIT_ALONE_BYTES:
+            await self._request_commit([commit])
+        else:
+            self._queue.send_nowait(commit)  # the window bounds the queue
+            await commit.done.wait()
+        if commit.trouble is not None:
+            raise error_of(commit.trouble, self._transfer.peer)
+
+    async def _commit_batches(self) -> None:
+        while True:
+            async with self._collecting:  # so that files which end together share a request
+                batch = [await self._queued.receive()]
+                with contextlib.suppress(trio.WouldBlock):
+                    while len(batch) < MAX_ENTRIES:
+                        batch.append(self._queued.receive_nowait())
+            await self._request_commit(batch)
+
+    async def _request_commit(self, batch: list[_Commit]) -> None:
+        objects = [FinishObject(commit.entry.position, commit.root) for commit in batch]
+        size = sum(commit.entry.size for commit in batch)
+        answer = await self._transfer.client.ask(
+            Finish(self._transfer.id, objects), Finished, within=SYNC_TIMEOUT, disk_bytes=size
         )
-        self._give_up(each, exc)
-
-    async def _send(self, each: _Object, state: EntryState) -> None:
-        """From where the receiver is to the file's name.
-
-        Raises:
-          SourceChangedError, SourceReadError: this end could not.
-          NovaCronError: why the receiver did not take it, or LinkLostError.
-        """
-        entry, transfer = each.entry, self._transfer
-        file = await trio.to_thread.run_sync(self._sources.open, entry)
-        try:
-            transfer.current = entry.path
-            held = await self._find_held(each, file, state)
-            leaves = await self._move(each, file, held) if entry.size else array("I")
-            if len(leaves) <= _ROOT_CHUNKS:
-                root = root_of(entry.size, self._chunk_bytes, leaves)
-            else:
-                root = await trio.to_thread.run_sync(root_of, entry.size, self._chunk_bytes, leaves)
-            # After the last read; what changes from here on is not what was sent.
-            file.check_unchanged()
-        finally:
-            file.close()
-        trouble = await self._names.ask(each.entry, root)
-        check(trouble, transfer.peer)
-
-    async def _find_held(self, each: _Object, file: SourceFile, state: EntryState) -> Held:
-        """What the receiver has of it, from before or from other files."""
-        entry, transfer = each.entry, self._transfer
-        if state.state == "wanted":
-            if not state.held:
-                return NOTHING
-            compared = await compare_held(transfer, entry, self._chunk_bytes, file)
-            return Held(compared.have)
-        if transfer.dedup == "never":
-            raise MessageError("the receiver asks for blocks, which was not agreed on")
-        told = await tell_blocks(
-            transfer, entry, self._chunk_bytes, file, patient=transfer.dedup == "always"
-        )
-        compared = await compare_held(transfer, entry, self._chunk_bytes, file, told.checksums)
-        if compared.have is not None:
-            each.found_bytes = told.tally.whole_bytes(compared.have.bits)
-            transfer.count_found(each.found_bytes)
-        if "delta" not in self._link.codecs:
-            return Held(compared.have)
-        return Held(compared.have, told.tally.ranges(compared.told))
-
-    async def _move(self, each: _Object, file: SourceFile, held: Held) -> array[int]:
-        entry, transfer = each.entry, self._transfer
-        if transfer.allowed_bps and entry.size <= SMALL_BYTES:
-            self.share()
-            await trio.sleep(transfer.bucket.take(entry.size, trio.current_time()))
-        await transfer.wait_unpaused()
-        moving = self._link.send_object(
-            each.number,
-            transfer.generation,
-            Source(
-                entry.size,
-                file.descriptor,
-                sparse=entry.sparse,
-                coding=transfer.coding_wanted,
-                base=Base(each.number, held=held.parts) if held.parts else None,
-            ),
-            chunk_bytes=self._chunk_bytes,
-            priority=CLASSES[transfer.priority],
-            have=held.have,
-        )
-        each.moving = moving
-        transfer.attend(moving, entry.size)
-        try:
-            if transfer.allowed_bps:
-                self.share()
-            if transfer.paused:
-                moving.pause(True)
-            await moving.wait()
-            transfer.count_parts(sum(size for _, size in held.parts))
-            return moving.leaves(0, chunk_count(entry.size, self._chunk_bytes))
-        except ObjectRefusedError as exc:
-            raise await self._true_reason(each, exc) from exc
-        except SourceReadError:
-            file.check_unchanged()  # one that was cut off changed, and that is the better reason
-            raise
-        finally:
-            await moving.aclose()
-            transfer.absorb(moving)
-            each.moving = None
-            if transfer.allowed_bps:
-                self.share()
-
-    async def _true_reason(self, each: _Object, exc: ObjectRefusedError) -> NovaCronError:
-        """The engine's protocol tells that an object was refused; the control protocol tells why."""
-        trouble = await self._names.ask(each.entry, bytes(ROOT_BYTES))
-        if trouble is None:
-            return exc
-        error = error_of(trouble, self._transfer.peer)
-        if isinstance(error, TransferUnknownError):
-            return LinkLostError("the receiver lost the object", why=str(error))
-        return error
+        troubles = {found.entry: found.trouble for found in answer.objects}
+        for commit in batch:
+            if commit.entry.position not in troubles:
+                raise MessageError("the receiver did not answer for an entry")
+            commit.trouble = troubles[commit.entry.position]
+            commit.done.set()
 
 
-def _weight(entry: Entry) -> int:
+def _weight(entry: SourceEntry) -> int:
     return _LARGE_WEIGHT if entry.size > LARGE_BYTES else 1
-
-
-def _take(walk: Iterator[Entry], count: int) -> list[Entry]:
-    return list(islice(walk, count))

@@ -1,29 +1,23 @@
-"""The bodies of requests about transfers, encoded with a dictionary once a peer said which it holds.
+"""Compresses the messages of the transfer protocol with a dictionary that both nodes have.
 
-Nobody waits for that: what is said to a peer first goes as it is, and asks it beside. The agreement
-lasts as long as the session.
+No request waits for the agreement on one: the first messages to a peer go uncompressed while it is
+asked. The agreement lasts as long as the session.
 """
-
-from __future__ import annotations
 
 import itertools
 import logging
-import os
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Annotated, Any, Final
 from weakref import WeakKeyDictionary
 
 import trio
 
-from novacron.durable import make_directory
+from novacron.durable import make_directory, write_atomically
+from novacron.dwcp.amst.transfers.messages import Checked
 from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.messages import MessageCodec, is_encoded
 from novacron.dwcp.messages import (
-    Check,
-    Message,
     binary,
-    from_wire,
     integer,
     list_of,
     nested,
@@ -40,7 +34,7 @@ DICTIONARIES: Final = "amst.dictionaries"
 MAX_HELD: Final = 64
 KEPT_MESSAGES: Final = 1024
 KEPT_BYTES: Final = 16 * 1024
-"""Of a message that is kept. In a longer one nearly everything is checksums."""
+"""The longest message that is kept. A longer one is nearly all checksums."""
 _TIMEOUT: Final = 30.0
 _ASK_AGAIN: Final = 60.0
 _QUEUED: Final = 64
@@ -58,31 +52,25 @@ SAVED_BYTES: Final = Counter(
 )
 
 
-class Held(Message):
-    checks: ClassVar[Mapping[str, Check]] = {"id": integer(1, 0xFFFF), "digest": binary(32)}
-    id: int
-    digest: bytes
+class Held(Checked):
+    id: Annotated[int, integer(1, 0xFFFF)]
+    digest: Annotated[bytes, binary(32)]
 
 
-class DictionariesAsk(Message):
+class DictionariesAsk(Checked):
     """The dictionaries that the asking node holds."""
 
-    checks: ClassVar[Mapping[str, Check]] = {"held": list_of(nested(Held), MAX_HELD)}
-    held: list[Held]
+    held: Annotated[list[Held], list_of(nested(Held), MAX_HELD)]
 
 
-class DictionariesAnswer(Message):
+class DictionariesAnswer(Checked):
     """``dictionary``: the one both use from now on; 0: none."""
 
-    checks: ClassVar[Mapping[str, Check]] = {"dictionary": integer(0, 0xFFFF)}
-    dictionary: int
+    dictionary: Annotated[int, integer(0, 0xFFFF)]
 
 
 class Bodies:
-    """Args:
-    codec: With the dictionaries of this node; loaded when the first peer is met.
-    keep: Directory to keep messages in, for training; None: they are not kept.
-    """
+    """Loads *codec* when it meets the first peer. Keeps messages for training in *keep*, if given."""
 
     def __init__(self, codec: MessageCodec | None = None, keep: Path | None = None) -> None:
         self.codec = codec if codec is not None else MessageCodec()
@@ -95,7 +83,7 @@ class Bodies:
     async def run(self) -> None:
         """Ask peers which dictionaries they hold, and keep messages, until cancelled."""
         if self.codec.retrained is not None:
-            # Its operator is to read of a damaged one in the log of the boot, not of a transfer.
+            # A damaged dictionary belongs in the log of the boot, not in that of some transfer.
             await self._load()
         async with trio.open_nursery() as nursery:
             async for item in self._receive:
@@ -137,7 +125,7 @@ class Bodies:
         """The handler of :data:`DICTIONARIES`."""
         asked = unpack(DictionariesAsk, body)
         await self._load()
-        held = {one.id: one.digest for one in (from_wire(Held, each) for each in asked.held)}
+        held = {one.id: one.digest for one in asked.held}
         chosen = self._agreed[session] = self.codec.common(held)
         return pack(DictionariesAnswer(chosen))
 
@@ -194,11 +182,4 @@ class Bodies:
 
 def _keep(directory: Path, number: int, message: bytes) -> None:
     make_directory(directory)
-    path = directory / f"{number:04}.msg"
-    path.unlink(missing_ok=True)  # so that the mode holds whatever stood there
-    with open(path, "xb", opener=_opener) as file:
-        file.write(message)
-
-
-def _opener(name: str, flags: int) -> int:
-    return os.open(name, flags | os.O_CLOEXEC, 0o600)
+    write_atomically(directory / f"{number:04}.msg", message)

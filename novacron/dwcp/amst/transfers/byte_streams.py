@@ -1,8 +1,8 @@
-"""Byte streams between nodes, of unknown length and in order, for programs of both.
+"""Byte streams between services of two nodes, such as those of a live migration.
 
-The node that asks chooses the numbers of both directions: of its own from the lower half, where it
-counts its objects too, and of the way back from the upper half, which the other node never uses for
-anything of its own. So one question is enough, and both ends expect before they send.
+The node that opens one chooses the object numbers of both directions: its own from the lower half, like
+those of its files, and the one back from the upper half, which the peer never uses by itself. So one
+request is enough, and both ends are ready to receive before they send.
 """
 
 from __future__ import annotations
@@ -18,9 +18,8 @@ from typing import Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.asking import check
-from novacron.dwcp.amst.transfers.attempt import next_number
-from novacron.dwcp.amst.transfers.host import Host
+from novacron.dwcp.amst.transfers.client import Client, resolve_node
+from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.messages import OpenStream, Outcome
 from novacron.dwcp.errors import (
     LinkLostError,
@@ -34,38 +33,37 @@ from novacron.errors import DwcpError, NovaCronError
 logger = logging.getLogger("novacron.dwcp.streams")
 
 MAX_STREAMS: Final = 64
-"""From other nodes at once. Each keeps a window of memory."""
+"""Streams that other nodes may have open at once. Each keeps a window of memory."""
 MAX_WINDOW: Final = 64 << 20
 DEFAULT_WINDOW: Final = 4 << 20
 _CHUNK_BYTES: Final = 1 << 18
-"""Of what is read at once at most: large enough to be cheap, small enough to come soon."""
+"""The most that is read at once: large enough to be cheap, small enough to arrive soon."""
 _REASON_TIMEOUT: Final = 1.0
-"""Seconds for what moves a stream to say why it broke."""
-_backs = itertools.count(0)
+"""Seconds to wait for the link to say why a stream broke."""
+_numbers = itertools.count(1)
 _BACK: Final = 1 << 31
 _SERVICE: Final = re.compile(r"[a-z][a-z0-9.-]{0,63}")
 
 
+def next_number() -> int:
+    """A number for an object that this node sends; it repeats only after two billion others."""
+    return next(_numbers) % (_BACK - 1) + 1
+
+
 class ByteStream(trio.abc.HalfCloseableStream):
-    """An end of a byte stream; used as any Trio stream, and closed by whoever got it.
+    """One end of a byte stream to *service*; *peer* is the id of the node at the other end."""
 
-    Attributes:
-      peer: Id of the node at the other end.
-      service: What the stream was opened for.
-      sending: What carries this end's bytes, where this end opened it.
-    """
-
-    def __init__(self, stream: trio.SocketStream, peer: str, service: str) -> None:
+    def __init__(self, end: socket.socket, peer: str, service: str) -> None:
         self.peer = peer
         self.service = service
         self.sending: Moving | None = None
-        self._stream = stream
+        """The object on the link that carries this end's bytes."""
+        self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
         self._failure: DwcpError | None = None
         self._settled = trio.Event()
 
     def fileno(self) -> int:
-        """Of the socket behind it, for a program that reads and writes it by itself. Whoever passes it on
-        must not use the stream any more, but for closing it."""
+        """The socket, to hand to another program. After that the stream may only be closed."""
         return self._stream.socket.fileno()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -86,7 +84,7 @@ class ByteStream(trio.abc.HalfCloseableStream):
             self._raise_failure()
             raise
         if not data:
-            # The socket says the same where the link broke; what moved it knows.
+            # The socket also ends if the link broke; only the link can tell the two apart.
             await self._settled.wait()
             self._raise_failure()
         return data
@@ -113,16 +111,15 @@ StreamHandler = Callable[[ByteStream], Awaitable[None]]
 
 
 class ByteStreams:
-    """Opens byte streams and serves those of others; part of
-    :class:`~novacron.dwcp.amst.transfers.transfers.Transfers`."""
+    """Opens byte streams to other nodes, and serves those that they open."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, context: Context) -> None:
+        self._context = context
         self._handlers: dict[str, StreamHandler] = {}
         self._serving = 0
 
     def register(self, service: str, handler: StreamHandler) -> None:
-        """Raises ValueError: the name is taken, or is none."""
+        """Let other nodes open streams to *service*. Raises ValueError: the name is taken, or invalid."""
         if not _SERVICE.fullmatch(service):
             raise ValueError(f"{service!r} is no name of a service")
         if service in self._handlers:
@@ -132,84 +129,65 @@ class ByteStreams:
     def remove(self, service: str) -> None:
         self._handlers.pop(service, None)
 
-    async def open(self, node: str, service: str, window_bytes: int) -> ByteStream:
-        """See :meth:`~novacron.dwcp.amst.transfers.transfers.Transfers.open_stream`."""
-        link = await self._host.links.link_to(node)
-        number = next_number()
-        back = _BACK + next(_backs) % (_BACK - 1)
-        stream, engine_end = _socket_pair(node, service)
-        with engine_end:
-            receiving = link.receive_pipe(back, engine_end.fileno(), window_bytes=window_bytes)
-            try:
-                message = OpenStream(
-                    secrets.token_bytes(16), link.link_id, number, back, window_bytes, service
-                )
-                answer = await self._host.asking.ask(node, "amst.stream", message, Outcome)
-                check(answer.trouble, node)
-                sending = stream.sending = link.send_pipe(
-                    number,
-                    engine_end.fileno(),
-                    chunk_bytes=min(_CHUNK_BYTES, link.max_chunk_bytes),
-                    window_bytes=window_bytes,
-                )
-                self._host.start(self._run, stream, sending, receiving)
-            except BaseException:
-                with trio.CancelScope(shield=True):
-                    await receiving.aclose()
-                await stream.aclose()
-                raise
-        return stream
-
-    async def take(self, link: Link, message: OpenStream) -> Outcome:
-        """Another node opens one.
+    async def open(
+        self, node: str, service: str, *, window_bytes: int = DEFAULT_WINDOW
+    ) -> ByteStream:
+        """A stream to *service* on *node*; the caller closes it. At most *window_bytes* are unread in
+        each direction, which bounds the rate to so much in each round trip.
 
         Raises:
-          TransferRefusedError, TransferLimitError: it is not wanted.
-          LinkLostError: its link ended.
+          TransferRefusedError: the node has no such service.
+          NovaCronError: it cannot be reached.
         """
-        handler = self._handlers.get(message.service)
+        context = self._context
+        peer = await resolve_node(context.network, node)
+        link, number = await context.links.link_to(peer), next_number()
+        id, back = secrets.token_bytes(16), _BACK + number
+        request = OpenStream(id, link.link_id, number, back, window_bytes, service)
+        return await self._attach(link, request, Client(context.network, context.bodies, peer))
+
+    async def accept(self, link: Link, request: OpenStream) -> None:
+        """Serve a stream that a peer opens. Raises DwcpError: the reason to refuse it."""
+        handler = self._handlers.get(request.service)
         if handler is None:
-            raise TransferRefusedError(f"this node has no service {message.service!r}")
-        if not message.back >= _BACK or message.window > MAX_WINDOW:
+            raise TransferRefusedError(f"this node has no service {request.service!r}")
+        if request.back < _BACK or request.window > MAX_WINDOW:
             raise StreamDeniedError("a byte stream was not asked for as the protocol says")
         if self._serving >= MAX_STREAMS:
             raise TransferLimitError(f"{MAX_STREAMS} byte streams are open already")
-        stream, engine_end = _socket_pair(link.peer, message.service)
-        with engine_end:
-            receiving = link.receive_pipe(
-                message.number, engine_end.fileno(), window_bytes=message.window
-            )
-            try:
-                sending = link.send_pipe(
-                    message.back,
-                    engine_end.fileno(),
-                    chunk_bytes=min(_CHUNK_BYTES, link.max_chunk_bytes),
-                    window_bytes=message.window,
-                )
-            except BaseException:
-                with trio.CancelScope(shield=True):
-                    await receiving.aclose()
-                raise
+        stream = await self._attach(link, request, None)
         self._serving += 1
-        self._host.start(self._run, stream, sending, receiving)
-        self._host.start(self._serve, handler, stream)
-        return Outcome(None)
+        self._context.start(self._serve, handler, stream)
+
+    async def _attach(self, link: Link, request: OpenStream, client: Client | None) -> ByteStream:
+        """Connect a socket to the two objects. The end that opens sends *request* through *client*."""
+        out, back = (request.number, request.back) if client else (request.back, request.number)
+        ours, links = socket.socketpair()
+        with links:
+            async with contextlib.AsyncExitStack() as undo:
+                undo.callback(ours.close)
+                stream = ByteStream(ours, link.peer, request.service)
+                receiving = link.receive_pipe(back, links.fileno(), window_bytes=request.window)
+                undo.push_async_callback(_close, receiving)
+                if client is not None:
+                    await client.ask(request, Outcome)
+                chunk_bytes = min(_CHUNK_BYTES, link.max_chunk_bytes)
+                stream.sending = link.send_pipe(
+                    out, links.fileno(), chunk_bytes=chunk_bytes, window_bytes=request.window
+                )
+                self._context.start(self._run, stream, stream.sending, receiving)
+                undo.pop_all()
+        return stream
 
     async def _serve(self, handler: StreamHandler, stream: ByteStream) -> None:
+        facts = {"peer": stream.peer, "service": stream.service}
         try:
             await handler(stream)
         except (NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-            logger.info(
-                "a byte stream broke: %s",
-                exc,
-                extra={"peer": stream.peer, "service": stream.service},
-            )
+            logger.info("a byte stream broke: %s", exc, extra=facts)
         except Exception:
             # One stream's handler must not end the component.
-            logger.exception(
-                "a byte stream's handler failed",
-                extra={"peer": stream.peer, "service": stream.service},
-            )
+            logger.exception("a byte stream's handler failed", extra=facts)
         finally:
             self._serving -= 1
             with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
@@ -235,17 +213,10 @@ class ByteStreams:
                 nursery.start_soon(wait, receiving, True)
         finally:
             stream._settle(LinkLostError("the byte stream was given up", why="the node stops"))
-            with trio.CancelScope(shield=True):
-                await sending.aclose()
-                await receiving.aclose()
+            await _close(sending, receiving)
 
 
-def _socket_pair(peer: str, service: str) -> tuple[ByteStream, socket.socket]:
-    ours, engines = socket.socketpair()
-    try:
-        stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
-    except BaseException:
-        ours.close()
-        engines.close()
-        raise
-    return ByteStream(stream, peer, service), engines
+async def _close(*objects: Moving) -> None:
+    with trio.CancelScope(shield=True):
+        for moving in objects:
+            await moving.aclose()

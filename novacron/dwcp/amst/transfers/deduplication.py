@@ -1,134 +1,296 @@
-"""The receiving end of deduplication: whose files arrive, and which of them may be here in part."""
+"""Deduplication at the receiver: copy blocks from files of this node instead of receiving them.
+
+The sender offers a page of blocks at a time. Each is looked up in the tenant's index, read, checked
+against its SHA-256, and only then written to the part file. A chunk that becomes whole is made durable
+and journalled like one that arrived, so a crash leaves the same state in both cases.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import errno
+import logging
 import os
+from array import array
+from hashlib import sha256
+from typing import Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.arriving import Arriving
-from novacron.dwcp.amst.transfers.block_messages import (
-    NO_SCHEME,
-    AskDedup,
-    Blocks,
-    BlocksHeld,
-    Dedup,
-)
-from novacron.dwcp.amst.transfers.filling import Filling
-from novacron.dwcp.amst.transfers.host import Host
-from novacron.dwcp.amst.transfers.transfer import Transfer
-from novacron.dwcp.errors import MessageError
+from novacron.dwcp import runs
+from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.incoming_file import CHECKPOINT_BYTES, IncomingFile
+from novacron.dwcp.amst.transfers.messages import NO_SCHEME, AskDedup, Blocks, Dedup
+from novacron.dwcp.amst.transfers.options import TransferOptions
+from novacron.dwcp.chunks import Descriptor, open_regular, read_exactly
+from novacron.dwcp.errors import LinkLostError, MessageError
 from novacron.dwcp.hde.blocks import ownership
-from novacron.dwcp.hde.blocks.core import SCHEME
-from novacron.dwcp.hde.blocks.library import BlockLibrary
-from novacron.dwcp.link import Link
+from novacron.dwcp.hde.blocks.core import (
+    SCHEME,
+    Block,
+    Chunk,
+    Coverage,
+    Location,
+    Stamp,
+    pieces,
+    unpack_blocks,
+)
+from novacron.dwcp.hde.blocks.cutting import Checksums
 from novacron.errors import NovaCronError
+
+logger = logging.getLogger("novacron.dwcp.blocks")
+
+_OPEN_FILES: Final = 16
+"""Files kept open to read blocks from; blocks come in runs from few files."""
 
 
 class Deduplication:
-    """Of one attempt. Until :meth:`agree` was called everything belongs to the default tenant, and
-    nothing is looked for."""
+    """The terms of one attempt. Before :meth:`agree`, files belong to the default tenant and no
+    blocks are looked for."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
-        self._library = host.blocks
-        self._tenant = host.blocks.settings.tenant if host.blocks is not None else ""
+    def __init__(self, context: Context) -> None:
+        self.library = context.blocks
+        self.tenant = context.blocks.settings.tenant
+        self._context = context
         self._agreed = False
         self._min_bytes = 0
-        self._stocked = False
+        self._has_blocks = False
 
-    async def agree(self, message: AskDedup, *, tenant: str, policy: str) -> Dedup:
-        """Args:
-        tenant, policy: Of whoever asked for the transfer at this node; empty: nobody did, and the
-          sender's are taken. So is what ``auto`` comes to, which it can tell.
-        """
-        library = self._library
-        if policy not in ("always", "never"):
-            policy = message.policy
-        if library is None:
-            return Dedup(None, "never", NO_SCHEME)
-        self._tenant = tenant or message.tenant
+    async def agree(self, message: AskDedup, options: TransferOptions) -> Dedup:
+        """The *options* of a pull win over the sender's; only the sender can resolve ``auto``."""
+        library = self.library
+        policy = options.dedup if options.dedup in ("always", "never") else message.policy
+        self.tenant = options.tenant or message.tenant
         self._agreed = library.usable and policy != "never" and message.scheme == SCHEME.number
         self._min_bytes = max(1, message.min_bytes, library.settings.dedup_min_bytes)
         if self._agreed:
-            await trio.to_thread.run_sync(self._look_up, library, limiter=library.threads)
+            await trio.to_thread.run_sync(self._look_at_index, limiter=library.threads)
         return Dedup(None, policy, SCHEME.number if self._agreed else NO_SCHEME)
 
-    def _look_up(self, library: BlockLibrary) -> None:
-        with library.index_of(self._tenant) as index:
-            self._stocked = index is not None and not index.empty
+    def _look_at_index(self) -> None:
+        with self.library.index_of(self.tenant) as index:
+            self._has_blocks = index is not None and not index.empty
 
-    def mark(self, arriving: Arriving) -> None:
-        """In a thread: whose the file is, for those who overwrite it one day."""
-        if self._library is not None and self._tenant != self._library.settings.tenant:
-            ownership.mark(arriving.part.descriptor, self._tenant)
+    def mark(self, descriptor: int) -> None:
+        """In a thread: mark a file as the tenant's, in case another tenant overwrites it one day."""
+        if self.tenant != self.library.settings.tenant:
+            ownership.mark(descriptor, self.tenant)
 
-    def may_know(self, descriptor: int) -> bool:
-        """In a thread: whether the tenant whose files arrive may learn what is in this one."""
-        library = self._library
-        return library is None or ownership.is_of(
-            descriptor, self._tenant, default=library.settings.tenant, indexed=False
-        )
+    def may_know(self, descriptor: int, *, indexed: bool = False) -> bool:
+        """In a thread: whether the tenant may learn the content of a file."""
+        default = self.library.settings.tenant
+        return ownership.is_of(descriptor, self.tenant, default=default, indexed=indexed)
 
-    # Of one file -----------------------------------------------------------------------------
-
-    async def look(self, arriving: Arriving, link: Link) -> bool:
-        """Whether the sender should tell its blocks, since some may be here. Then *arriving* has a
-        filling."""
-        library, entry = self._library, arriving.entry
-        left = entry.size - arriving.held * entry.chunk_bytes
-        if library is None or not self._agreed or left < self._min_bytes:
-            return False
-        old = await trio.to_thread.run_sync(
-            self._open_old, library, arriving, limiter=library.threads
-        )
-        if old is None and not self._stocked:
-            return False
-        filling = Filling(arriving, library, self._tenant, old=old, partial="delta" in link.codecs)
+    async def copier_for(self, file: IncomingFile, *, partial: bool) -> BlockCopier | None:
+        """None if it is not worth looking for blocks of *file*."""
+        left = file.entry.size - file.held * file.entry.chunk_bytes
+        if not self._agreed or left < self._min_bytes:
+            return None
+        old = await trio.to_thread.run_sync(self._open_old, file, limiter=self.library.threads)
+        if old is None and not self._has_blocks:
+            return None
+        copier = BlockCopier(self, file, partial=partial)
         try:
-            self._host.start(filling.prepare)
+            self._context.start(copier.prepare, old)
         except NovaCronError:
             if old is not None:
-                os.close(old)
+                old.close()
             raise
-        arriving.filling = filling
-        return True
+        return copier
 
-    def _open_old(self, library: BlockLibrary, arriving: Arriving) -> int | None:
-        from novacron.dwcp.hde.blocks.index import Stamp
-
-        old = arriving.part.open_old()
+    def _open_old(self, file: IncomingFile) -> Descriptor | None:
+        """The file that will be overwritten, if the tenant may learn its content."""
+        old, indexed = file.part.open_old(), False
         if old is None:
             return None
-        indexed = False
-        try:
-            path = arriving.located = arriving.part.locate()
-        except OSError:
-            os.close(old)
-            return None
-        with library.index_of(self._tenant) as index:
-            stamp = Stamp.of(os.fstat(old))
-            indexed = index is not None and index.knows(os.fsencode(path), stamp)
-        if ownership.is_of(old, self._tenant, default=library.settings.tenant, indexed=indexed):
-            return old
-        os.close(old)
+        with contextlib.suppress(OSError):
+            file.located = file.part.locate()
+            stamp = Stamp.of(os.fstat(old.descriptor))
+            with self.library.index_of(self.tenant) as index:
+                indexed = index is not None and index.knows(os.fsencode(file.located), stamp)
+            if self.may_know(old.descriptor, indexed=indexed):
+                return old
+        old.close()
         return None
 
-    async def take(self, arriving: Arriving, message: Blocks) -> BlocksHeld:
-        """Raises MessageError, TargetWriteError, LinkLostError."""
-        filling = arriving.filling
-        if filling is None or arriving.moving is not None:
-            raise MessageError("a peer told of blocks that nobody asked for")
-        return BlocksHeld(
-            None,
-            await filling.take(
-                message.begin, message.end, message.places, message.digests, message.last
-            ),
-        )
 
-    def finish(self, arriving: Arriving, transfer: Transfer) -> None:
-        """The file has its name now."""
-        if arriving.filling is not None:
-            transfer.count_parts(arriving.filling.parts_bytes)
-        if self._library is not None and arriving.located:
-            self._library.offer(self._tenant, arriving.located, arriving.entry.size)
+class BlockCopier:
+    """Copies blocks into the part file of *file*. With *partial* also into chunks that they do not
+    fill, since the sender can send a delta for those."""
+
+    def __init__(self, dedup: Deduplication, file: IncomingFile, *, partial: bool) -> None:
+        size, chunk_bytes = file.entry.size, file.entry.chunk_bytes
+        self.interrupted = False
+        """Set it to abandon the current page at the next block."""
+        self.found = array("I", bytes(4)) * file.chunks
+        """Bytes copied into each whole chunk."""
+        self.parts_bytes = 0
+        """Bytes copied into the other chunks."""
+        self._dedup = dedup
+        self._file = file
+        self._partial = partial
+        self._journalled = file.bits
+        """Chunks from an earlier attempt: never looked for, never overwritten."""
+        self._whole = Checksums(size, chunk_bytes)
+        self._unrecorded = 0
+        self._coverage = Coverage(size, chunk_bytes)
+        self._buffer = memoryview(bytearray(chunk_bytes))
+        self._next_page: int | None = 0
+        self._lock = trio.Lock()
+        self._prepared = trio.Event()
+
+    async def prepare(self, old: Descriptor | None) -> None:
+        """Index and close *old*, the file that will be overwritten, while the sender cuts its own."""
+        try:
+            if old is not None:
+                with old:
+                    await self._dedup.library.index_file(
+                        self._dedup.tenant,
+                        self._file.located,
+                        descriptor=old.descriptor,
+                        gently=False,
+                        # The sender does not wait for ever, and images rarely shrink by half.
+                        most=2 * self._file.entry.size,
+                        go_on=lambda: not self.interrupted,
+                    )
+        except (OSError, EOFError) as exc:
+            logger.info("cannot index %s: %s", self._file.part.path, exc)
+        finally:
+            self._prepared.set()
+
+    async def take(self, page: Blocks) -> bytes:
+        """Copy the blocks of *page* that this node has; returns their bitmap."""
+        begin, end, size = page.begin, page.end, self._file.entry.size
+        self._check_running()
+        if begin != self._next_page or not begin <= end <= size:
+            why = f"{begin} to {end} of {size} bytes"
+            raise MessageError("a peer offered blocks out of turn", why=why)
+        if begin == end and not page.last:
+            raise MessageError("a peer offered no blocks")
+        try:
+            blocks = unpack_blocks(page.places, page.digests, begin, end)
+        except ValueError as exc:
+            raise MessageError("a peer offered a bad page of blocks", why=str(exc)) from exc
+        self._next_page = None  # no page may overlap this one, or follow it if it fails
+        async with self._lock:
+            await self._prepared.wait()
+            threads = self._dedup.library.threads
+            held = await trio.to_thread.run_sync(
+                self._copy, blocks, end, page.last, limiter=threads
+            )
+        self._next_page = None if page.last else end
+        return held
+
+    def _check_running(self) -> None:
+        if self.interrupted:
+            raise LinkLostError(f"{self._file.path} did not arrive", why="it was interrupted")
+
+    async def stop(self) -> None:
+        """Return when nothing writes to the part file any more. Harmless when repeated."""
+        self.interrupted = True
+        with trio.CancelScope(shield=True):
+            async with self._lock:
+                await self._prepared.wait()
+
+    # In a thread -----------------------------------------------------------------------------
+
+    def _copy(self, blocks: list[Block], end: int, last: bool) -> bytes:
+        held = bytearray(runs.bitmap_bytes(len(blocks)))
+        locations: list[list[Location]] = [[] for _ in blocks]
+        with self._dedup.library.index_of(self._dedup.tenant) as index:
+            if index is not None:
+                locations = index.find([digest for _, _, digest in blocks])
+        with contextlib.closing(_BlockReader(self._dedup)) as reader:
+            for number, block in enumerate(blocks):
+                self._check_running()
+                if self._copy_block(block, reader, locations[number]):
+                    runs.set_run(held, number, 1)
+        if last:
+            self._write_chunk(self._coverage.finish(end))
+        if self._unrecorded and (last or self._unrecorded >= CHECKPOINT_BYTES):
+            leaves = self._whole.leaves
+            self._file.record(bytes(self._whole.bits), lambda at, count: leaves[at : at + count])
+            self._unrecorded = 0
+        return bytes(held)
+
+    def _copy_block(self, block: Block, reader: _BlockReader, locations: list[Location]) -> bool:
+        offset, size, digest = block
+        chunk_bytes = self._file.entry.chunk_bytes
+        every = pieces(offset, size, chunk_bytes)
+        parts = [part for part in every if not runs.is_set(self._journalled, part[0])]
+        data = reader.read(size, digest, locations) if parts else None
+        for chunk, start, length in parts:
+            self._write_chunk(self._coverage.add(chunk, start, length, data is not None))
+            if data is not None:
+                at = start % chunk_bytes
+                self._buffer[at : at + length] = data[start - offset : start - offset + length]
+        return data is not None
+
+    def _write_chunk(self, chunk: Chunk | None) -> None:
+        """Write the buffer, once all blocks of *chunk* were looked for."""
+        if chunk is None or not (chunk.whole or self._partial):
+            return
+        for offset, size in chunk.ranges:
+            data = self._buffer[offset % len(self._buffer) :][:size]
+            self._file.part.write(data, offset)
+            if chunk.whole:
+                self._whole.add(offset, data)
+                self.found[chunk.number] += size
+                self._unrecorded += size
+            else:
+                self.parts_bytes += size
+        self._whole.finish()
+
+
+class _BlockReader:
+    """Reads the blocks of one page from indexed files, which are known by their number in the index."""
+
+    def __init__(self, dedup: Deduplication) -> None:
+        self._dedup = dedup
+        self._open: dict[int, Descriptor] = {}
+        """The one used last stands at the end."""
+        self._used: set[int] = set()
+        self._stale_files: set[int] = set()
+        self._stale_blocks: list[Location] = []
+
+    def read(self, size: int, digest: bytes, locations: list[Location]) -> memoryview | None:
+        """The block, if it is at one of the *locations*."""
+        # An open file is most likely the one that the previous blocks came from.
+        for location in sorted(locations, key=lambda each: each.file not in self._open):
+            if location.size != size or location.file in self._stale_files:
+                continue
+            data = memoryview(bytearray(size))
+            try:
+                read_exactly(self._descriptor(location), data, location.offset)
+            except (OSError, EOFError):
+                self._stale_files.add(location.file)
+                continue
+            if sha256(data).digest() == digest:
+                self._used.add(location.file)
+                return data
+            self._stale_blocks.append(location)
+        return None
+
+    def _descriptor(self, location: Location) -> int:
+        """Raises OSError: the file is gone, has changed, or is another tenant's now."""
+        file = self._open.pop(location.file, None)
+        if file is None:
+            file = open_regular(location.path)
+            same = Stamp.of(os.fstat(file.descriptor)) == location.stamp
+            if not same or not self._dedup.may_know(file.descriptor, indexed=True):
+                file.close()
+                raise OSError(errno.ESTALE, "it is not the file that was indexed")
+            if len(self._open) >= _OPEN_FILES:
+                self._open.pop(next(iter(self._open))).close()
+        self._open[location.file] = file
+        return file.descriptor
+
+    def close(self) -> None:
+        """Also tells the index which files were useful, and which of its entries are stale."""
+        for file in self._open.values():
+            file.close()
+        with self._dedup.library.index_of(self._dedup.tenant) as index:
+            if index is not None:
+                index.forget(self._stale_files)
+                index.forget_blocks(self._stale_blocks)
+                index.touch(self._used - self._stale_files)

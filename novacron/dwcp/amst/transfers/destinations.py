@@ -1,25 +1,20 @@
-"""Where the files and directories of a transfer arrive: which are there already, which go on, and which
-begin."""
+"""Decides for each offered entry whether the receiver has it, resumes it or starts it, and commits files."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 from typing import Final
 
 from novacron.dwcp.amst.transfers import targets
-from novacron.dwcp.amst.transfers.arriving import Arriving
 from novacron.dwcp.amst.transfers.deduplication import Deduplication
-from novacron.dwcp.amst.transfers.host import Host
+from novacron.dwcp.amst.transfers.incoming_file import IncomingFile
 from novacron.dwcp.amst.transfers.messages import Entry
-from novacron.dwcp.amst.transfers.paths import Confinement, Place, fault_of_path
-from novacron.dwcp.amst.transfers.store import IncomingRecord, Ledger, version_of
+from novacron.dwcp.amst.transfers.paths import Place, fault_of_path
+from novacron.dwcp.amst.transfers.store import Ledger, saving_state, version_of
+from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
     MessageError,
     SourceChangedError,
-    TargetWriteError,
     TransferRefusedError,
     contained,
 )
@@ -27,30 +22,20 @@ from novacron.dwcp.link import fault_of_size
 from novacron.errors import NovaCronError
 
 MAX_DIRECTORIES: Final = 1_000_000
-"""Of one transfer: their modes and times are kept to be set at the end."""
+"""In one transfer: their modes and times stay in memory until the end."""
 
 
 class Destinations:
-    """Of one attempt. Takes over *place* and *ledger*. Everything here blocks on the disk: call it in a
-    worker thread."""
+    """The files of one attempt below *place*. Every method blocks: call it in a worker thread."""
 
     def __init__(
-        self,
-        host: Host,
-        record: IncomingRecord,
-        confinement: Confinement,
-        place: Place,
-        ledger: Ledger,
-        dedup: Deduplication,
+        self, transfer: Transfer, place: Place, ledger: Ledger, dedup: Deduplication
     ) -> None:
-        self._id = bytes.fromhex(record.id)
-        self._record = record
-        self._confinement = confinement
+        self._transfer = transfer
         self._place = place
         self._ledger = ledger
         self._dedup = dedup
-        self._reserve = host.reserve
-        self._directory = host.incoming.directory(record.id)
+        self._directory = transfer.context.incoming.directory(transfer.record.id)
         self._made: dict[str, tuple[int, int]] = {}
         """Mode and time of the directories that this transfer made, by path."""
 
@@ -58,170 +43,133 @@ class Destinations:
         self._place.close()
         self._ledger.close()
 
-    def prepare(self, entries: list[Entry], expected: int) -> list[Arriving | NovaCronError | None]:
-        """For each the file, or why not, or None: nothing is to come.
-
-        Args:
-          expected: Bytes that are still to come of others.
-        """
-        found: list[Arriving | NovaCronError | None] = []
+    def prepare(
+        self, entries: list[Entry], pending: int
+    ) -> list[IncomingFile | NovaCronError | None]:
+        """For each entry its file, or the reason to refuse it, or None if nothing need be sent. Other
+        files will still take *pending* bytes."""
+        found: list[IncomingFile | NovaCronError | None] = []
         fresh = []
         for entry in entries:
+            file, path = None, self._local_path(entry.path)
             try:
-                path = self._local_path(entry.path)
-                with self._confinement.open_below(self._place, path) as below:
+                with self._place.open_below(path) as below:
                     if entry.kind == "dir":
                         self._make_directory(entry, path, below)
-                        found.append(None)
-                        continue
-                    outcome = self._prepare_file(entry, path, below, expected)
-                if outcome is not None:
-                    if not entry.sparse:
-                        expected += entry.size
-                    if outcome.journal is None:
-                        fresh.append((path, outcome.subject.identity))
-                found.append(outcome)
+                    elif file := self._prepare_file(entry, path, below, pending):
+                        pending += file.pending_bytes
+                        if file.journal is None:
+                            fresh.append((path, file.subject.identity))
+                found.append(file)
             except Exception as exc:
                 found.append(contained(exc, f"preparing {entry.path!r}"))
         if fresh:
-            with _recording(self._directory):
+            with saving_state(self._directory):
                 self._ledger.note_open(fresh)
         return found
 
     def _local_path(self, path: str) -> str:
-        if fault_of_path(path):
-            return path  # whoever opens it says what is wrong
-        prefix = self._record.prefix
-        if not prefix:
+        if not self._place.name or fault_of_path(path):  # `open_below` refuses a bad path
             return path
-        return "/".join((prefix, *path.split("/")[1:]))
+        return "/".join((self._place.name, *path.split("/")[1:]))
 
     def _make_directory(self, entry: Entry, path: str, place: Place) -> None:
         if len(self._made) >= MAX_DIRECTORIES:
             raise MessageError(f"a peer sends more than {MAX_DIRECTORIES} directories")
         if not targets.is_directory(place):
-            with _recording(self._directory):
+            with saving_state(self._directory):
                 self._ledger.note_made(path)
         targets.create_directory(place)
         if self._ledger.has_made(path):  # others stay as their owners want them
             self._made[path] = entry.mode, entry.mtime_ns
 
     def _prepare_file(
-        self, entry: Entry, path: str, place: Place, expected: int
-    ) -> Arriving | None:
+        self, entry: Entry, path: str, place: Place, pending: int
+    ) -> IncomingFile | None:
         if fault := fault_of_size(entry.size, entry.chunk_bytes):
             raise TransferRefusedError(f"cannot receive {path!r}", why=fault)
-        ledger = self._ledger
+        transfer, ledger = self._transfer, self._ledger
         version = version_of(entry.size, entry.mtime_ns)
         there = targets.found_at(place)
         is_same = there == (entry.size, entry.mtime_ns)
-        # What somebody else put there, or changed since, is not this transfer's to overwrite.
+        # A transfer may always overwrite a file that it wrote itself, unless that has changed since.
         own = there is not None and (
             ledger.has_finished(path, version_of(*there))
-            # As the first release recorded it.
-            or (is_same and ledger.has_finished(path, entry.identity))
+            or (is_same and ledger.has_finished(path, entry.identity))  # of the first release
         )
         if is_same and (own or self._is_unchanged(entry, place)):
-            targets.remove_part(place, self._id)
+            targets.remove_part(place, transfer.id)
             return None
+        overwrite = transfer.options.overwrite or own
         opened = ledger.opened.get(path)
         if opened in (version.hex(), entry.identity.hex()):
-            part = targets.open_part(place, self._id, entry.size)
-            if part is not None:
-                arriving = self._arriving(entry, path, part, bytes.fromhex(opened), own)
-                if arriving.read_journal():
-                    return arriving
-                arriving.close()
-        elif opened is not None:
-            self._check_change(path)
-        needed = expected + (0 if entry.sparse else entry.size)
-        targets.check_space(place, needed, self._reserve)
-        overwrite = self._record.overwrite or own
-        part = targets.create_part(place, self._id, entry.size, overwrite=overwrite)
-        arriving = self._arriving(entry, path, part, version, own)
-        arriving.forget_journal()
-        self._dedup.mark(arriving)
-        return arriving
+            if part := targets.open_part(place, transfer.id, entry.size):
+                file = IncomingFile(transfer, entry, path, part, bytes.fromhex(opened), overwrite)
+                if file.read_journal():
+                    return file
+                file.close()
+        elif opened and transfer.options.on_change == "refuse" and not transfer.record.again:
+            raise SourceChangedError(
+                f"{path!r} is not what it was when the transfer began",
+                why="its size or time has changed",
+                remedy="send it again, from a snapshot if something writes to it; or let such "
+                "transfers begin again (on_change: restart)",
+            )
+        transfer.context.reserve.check(place, pending + (0 if entry.sparse else entry.size))
+        part = targets.create_part(place, transfer.id, entry.size, overwrite=overwrite)
+        file = IncomingFile(transfer, entry, path, part, version, overwrite)
+        file.remove_journal()
+        self._dedup.mark(part.descriptor)
+        return file
 
     def _is_unchanged(self, entry: Entry, place: Place) -> bool:
         """Whether a file of the same size and time is the one that would overwrite it. Archives and
         build tools give many versions of a file the same whole second: those are sent."""
         return (
-            self._record.overwrite
+            self._transfer.options.overwrite
             and entry.mtime_ns % 1_000_000_000 != 0
             and targets.keep_file(place, entry.mode, self._dedup.may_know)
         )
 
-    def _arriving(
-        self, entry: Entry, path: str, part: targets.PartFile, version: bytes, own: bool
-    ) -> Arriving:
-        arriving = Arriving(entry, path, part, self._directory, self._id, version, self._reserve)
-        arriving.overwrite_own = own
-        return arriving
-
-    def _check_change(self, path: str) -> None:
-        if self._record.on_change == "refuse" and not self._record.again:
-            raise SourceChangedError(
-                f"{path!r} is not what it was when the transfer began",
-                why="its size or time is another one",
-                remedy="send it again, from a snapshot if something writes to it; or let such "
-                "transfers begin again (on_change: restart)",
-            )
-
-    def finish(self, whole: list[Arriving]) -> list[NovaCronError | None]:
-        """Give whole files their names, and close them: why not, for each."""
-        failures: dict[Arriving, NovaCronError] = {}
+    def commit(self, whole: list[IncomingFile]) -> dict[IncomingFile, NovaCronError]:
+        """Give *whole* files their names, and close them; returns those that failed."""
+        failures: dict[IncomingFile, NovaCronError] = {}
         versions = []
-        for arriving in whole:
+        for file in whole:
             try:
-                versions.append((arriving.path, arriving.describe()))
+                mtime_ns = file.part.set_attributes(file.entry.mode, file.entry.mtime_ns)
+                versions.append((file.path, version_of(file.entry.size, mtime_ns)))
             except Exception as exc:
-                failures[arriving] = contained(exc, f"finishing {arriving.path!r}")
+                failures[file] = contained(exc, f"finishing {file.path!r}")
         try:
-            with _recording(self._directory):
+            with saving_state(self._directory):
                 self._ledger.note_finished(versions)
         except NovaCronError as exc:
             failures = dict.fromkeys(whole, exc)
-        gone = []
-        for arriving in whole:
+        for file in whole:
             try:
-                if arriving not in failures:
-                    arriving.finish(overwrite=self._record.overwrite)
-                    gone.append(arriving.path)
+                if file not in failures:
+                    file.commit()
             except Exception as exc:
-                failures[arriving] = contained(exc, f"finishing {arriving.path!r}")
+                failures[file] = contained(exc, f"finishing {file.path!r}")
             finally:
-                arriving.close()
+                file.close()
         with contextlib.suppress(OSError):
-            self._ledger.note_gone(gone)
-        return [failures.get(arriving) for arriving in whole]
+            self._ledger.note_gone([file.path for file in whole if file not in failures])
+        return failures
 
-    def abandon(self, arriving: Arriving) -> None:
-        """What came of it is of no use."""
-        arriving.abandon()
-        with _recording(self._directory):
-            self._ledger.note_gone([arriving.path])
+    def abandon(self, file: IncomingFile) -> None:
+        """Remove the part file and the journal of a file that arrived damaged."""
+        with contextlib.suppress(NovaCronError):
+            file.part.abandon()
+        file.remove_journal()
+        file.close()
+        with saving_state(self._directory):
+            self._ledger.note_gone([file.path])
 
     def finish_directories(self) -> None:
-        """Give them their modes and times, after everything in them was finished.
-
-        Raises:
-          TargetWriteError, PathDeniedError: one could not be given them.
-        """
-        # What lies inside comes later in the walk: its change would be the directory's again.
+        """Give the new directories their modes and times. Raises TargetWriteError, PathDeniedError."""
+        # Innermost first: a parent's new mode may forbid entering it.
         for path, (mode, mtime_ns) in reversed(self._made.items()):
-            with self._confinement.open_below(self._place, path) as below:
+            with self._place.open_below(path) as below:
                 targets.finish_directory(below, mode, mtime_ns)
-
-
-@contextmanager
-def _recording(directory: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as exc:
-        raise TargetWriteError(
-            f"cannot keep the record of a transfer in {directory}",
-            why=exc.strerror or str(exc),
-            remedy="free space there",
-            key="system.data_dir",
-        ) from exc

@@ -1,4 +1,4 @@
-"""The journal of an object that is being received: which of its chunks are on disk, and their leaves.
+"""The journal of an incoming file: which of its chunks are on disk, and their checksums (leaves).
 
 Appended to while the object comes in, and read when the transfer goes on. It never claims a chunk
 that was not made durable before: the caller syncs the part file first
@@ -29,6 +29,7 @@ from zlib import crc32
 
 from novacron.durable import fsync_directory
 from novacron.dwcp import runs
+from novacron.dwcp.chunks import Descriptor, write_exactly
 from novacron.dwcp.errors import JournalError
 from novacron.record import Record
 
@@ -43,7 +44,7 @@ _MAX_BODY: Final = _RECORD_CHUNKS * (4 + 20)
 
 
 class Subject(Record):
-    """What a journal is about; one that is about anything else is not read."""
+    """The file and version that a journal belongs to; the journal of any other is not read."""
 
     transfer: bytes
     """16 bytes."""
@@ -64,20 +65,19 @@ class Subject(Record):
         )
 
 
-class Journal:
-    """Made by :func:`create_journal` and :func:`open_journal`; closed by whoever called them.
-
-    ``bits`` and ``leaves`` (one for each chunk of the object) are what is on record; read only.
-    """
+class Journal(Descriptor):
+    """Made by :func:`create_journal` and :func:`open_journal`. ``bits`` and ``leaves`` (one for each
+    chunk of the file) are its content; read only."""
 
     def __init__(self, path: Path, subject: Subject, descriptor: int) -> None:
         self.path = path
         self.subject = subject
         self.bits = bytearray(runs.bitmap_bytes(subject.chunks))
         self.leaves = array("I", bytes(4)) * subject.chunks
-        self._descriptor = descriptor
-        self._check = 0
-        self._end = 0
+        super().__init__(descriptor)
+        self._check = crc32(subject.packed())
+        self._head = subject.packed() + _CHECK.pack(self._check)
+        self._end = len(self._head)
         self._failed = False
 
     def append(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> int:
@@ -112,14 +112,14 @@ class Journal:
             return 0
         data = b"".join(records)
         try:
-            _write(self._descriptor, data, self._end)
+            write_exactly(self.descriptor, data, self._end)
         except OSError:
             # Half a record would end what a reader believes, also of what is appended behind it.
             with contextlib.suppress(OSError):
-                os.ftruncate(self._descriptor, self._end)
+                os.ftruncate(self.descriptor, self._end)
             raise
         try:
-            os.fdatasync(self._descriptor)
+            os.fdatasync(self.descriptor)
         except OSError:
             # The kernel may have dropped the pages; another sync would then say that all is well.
             self._failed = True
@@ -128,18 +128,13 @@ class Journal:
         self._check = check
         return sum(runs.set_run(self.bits, first, count) for first, count in new)
 
-    def close(self) -> None:
-        """Harmless when repeated."""
-        descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
-
     def _read(self) -> None:
-        """Take what is there, up to the first thing that is not right."""
-        with open(self._descriptor, "rb", closefd=False) as file:
-            head = file.read(_HEAD.size + _CHECK.size)
-            self._check = self._take_head(head)
-            self._end = len(head)
+        """Read the records up to the first damaged one."""
+        with open(self.descriptor, "rb", closefd=False) as file:
+            if file.read(len(self._head)) != self._head:
+                raise JournalError(
+                    f"{self.path} is damaged, or the journal of another file or version"
+                )
             while True:
                 prefix = file.read(_PREFIX.size + _CHECK.size)
                 if len(prefix) < _PREFIX.size + _CHECK.size:
@@ -155,23 +150,6 @@ class Journal:
                     return
                 self._end += len(prefix) + size
                 self._check = check
-
-    def _take_head(self, head: bytes) -> int:
-        fields = head[: _HEAD.size]
-        check = crc32(fields)
-        if head != fields + _CHECK.pack(check) or not fields.startswith(_MAGIC):
-            raise JournalError(
-                "an interrupted transfer cannot be continued",
-                why=f"{self.path} is damaged or no journal",
-                remedy="start it again; it begins from nothing",
-            )
-        if fields != self.subject.packed():
-            raise JournalError(
-                "an interrupted transfer cannot be continued",
-                why=f"{self.path} is about another object, or another version of it",
-                remedy="start it again; it begins from nothing",
-            )
-        return check
 
     def _take_body(self, body: memoryview, runs_size: int) -> bool:
         try:
@@ -205,21 +183,15 @@ def create_journal(
     flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     journal = Journal(path, subject, os.open(temporary, flags, 0o600))
     try:
-        head = subject.packed()
-        journal._check = crc32(head)
-        data = head + _CHECK.pack(journal._check)
-        _write(journal._descriptor, data, 0)
-        journal._end = len(data)
+        write_exactly(journal.descriptor, journal._head, 0)
         if bits is not None and leaves is not None:
-            known = leaves
-            journal.append(bits, lambda first, count: known[first : first + count])
-        os.fsync(journal._descriptor)
+            journal.append(bits, lambda first, count: leaves[first : first + count])
+        os.fsync(journal.descriptor)
         os.rename(temporary, path)
         fsync_directory(path.parent)
     except BaseException:
         journal.close()
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(temporary)
+        temporary.unlink(missing_ok=True)
         raise
     return journal
 
@@ -265,10 +237,3 @@ def _pack(part: list[runs.Run], values: list[array[int]], check: int) -> tuple[b
     prefix = _PREFIX.pack(len(body), len(packed))
     check = crc32(body, crc32(prefix, check))
     return prefix + _CHECK.pack(check) + body, check
-
-
-def _write(descriptor: int, data: bytes, offset: int) -> None:
-    view = memoryview(data)
-    while view:
-        count = os.pwrite(descriptor, view, offset)
-        view, offset = view[count:], offset + count

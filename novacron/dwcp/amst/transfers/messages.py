@@ -1,18 +1,23 @@
-"""What two nodes say to each other about transfers, in requests of their peer session.
+"""The requests and answers of the transfer protocol; ``docs/reference/amst-protocol.md`` has their order.
 
-Everything a peer says is checked before anything acts on it. ``docs/reference/amst-protocol.md``
-tells the order the messages come in.
+Each field is annotated with its check, and a peer's message is checked before anything acts on it.
+Annotations are objects here, not strings, so that a boot need not compile them.
 """
 
-from __future__ import annotations
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Annotated, Any, ClassVar, Final, Self, get_args
 
-from collections.abc import Mapping
-from typing import Any, ClassVar, Final, TypeVar
-
-from novacron.dwcp import messages
+from novacron.dwcp.amst.transfers.options import (
+    MAX_PATH_BYTES,
+    MAX_PATHS,
+    TENANT_PATTERN,
+    DedupPolicy,
+    OnChange,
+)
+from novacron.dwcp.hde.blocks.core import DIGEST_BYTES, MAX_BLOCKS, MAX_PLACES_BYTES
 from novacron.dwcp.link import MAX_CHUNK_BYTES, MIN_CHUNK_BYTES
 from novacron.dwcp.messages import (
-    Check,
     Message,
     binary,
     boolean,
@@ -25,445 +30,348 @@ from novacron.dwcp.messages import (
 )
 from novacron.errors import NovaCronError
 
-MAX_PATH_BYTES: Final = 4096
 MAX_ENTRIES: Final = 64
 """In one message. A payload of the peer protocol holds 4096 values, an entry is 23 of them."""
-MAX_PATHS: Final = 1000
-"""Of one transfer. Nodes of the first release take 64 where another node asks them to send."""
 HAVE_CHUNKS: Final = 65536
-"""Chunks that one answer to ``amst.have`` tells of: their checksums are 256 KiB."""
+"""Chunks in one answer to ``amst.have``: their checksums are 256 KiB."""
 MAX_RUNS_BYTES: Final = 192 * 1024
 WANTED: Final = ("wanted", "blocks")
 """States of an entry that is to be sent."""
+NO_SCHEME: Final = 0
 _CHUNK_STEP: Final = 4096
 
-M = TypeVar("M", bound=Message)
+
+class Checked(Message):
+    """A message whose fields are ``Annotated[type, check]``."""
+
+    _inner: "ClassVar[dict[str, type[Message]]]"
+    """The fields that hold a message, or a list of messages."""
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        fields = {name: get_args(cls.__annotations__[name]) for name in cls._fields}
+        cls.checks = {name: check for name, (_, check) in fields.items()}
+        cls._inner = {
+            name: inner
+            for name, (kind, _) in fields.items()
+            for inner in (kind, *get_args(kind))
+            if isinstance(inner, type) and issubclass(inner, Message)
+        }
+
+    @classmethod
+    def _read(cls, values: Mapping[str, Any]) -> Self:
+        values = dict(values)
+        for name, kind in cls._inner.items():
+            if isinstance(values[name], list):
+                values[name] = [kind._read(item) for item in values[name]]
+            elif values[name] is not None:
+                values[name] = kind._read(values[name])
+        return super()._read(values)
 
 
-def pack(message: Message) -> bytes:
-    """Raises MessageError: a field is not what it has to be."""
-    return messages.pack(message)
-
-
-def unpack(kind: type[M], body: bytes) -> M:
-    """The message in *body*, with the messages in it.
-
-    Raises:
-      MessageError: it is not one of that kind.
-    """
-    return _lift(messages.unpack(kind, body))
-
-
-def _lift(message: M) -> M:
-    """*message* with its inner maps, which were checked, as messages."""
-    inner = getattr(type(message), "inner", {})
-    changes = {
-        name: _lift_value(kind, value)
-        for name, kind in inner.items()
-        if (value := getattr(message, name)) is not None
-    }
-    return message._replace(**changes) if changes else message
-
-
-def _lift_value(kind: type[Message], value: Any) -> Any:
-    if isinstance(value, list):
-        return [_lift_value(kind, item) for item in value]
-    return _lift(kind._read(value))
+def shortened(value: str, max_bytes: int) -> str:
+    return value.encode("utf-8", "replace")[:max_bytes].decode("utf-8", "ignore")
 
 
 def _chunk_bytes(value: Any) -> str:
-    if (
-        type(value) is int
-        and MIN_CHUNK_BYTES <= value <= MAX_CHUNK_BYTES
-        and not value % _CHUNK_STEP
-    ):
+    if type(value) is int and value in range(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES + 1, _CHUNK_STEP):
         return ""
     return f"must be {MIN_CHUNK_BYTES} to {MAX_CHUNK_BYTES}, a multiple of {_CHUNK_STEP}"
 
 
-_id = binary(16)
-_hash = binary(32)
-_index = integer(0, (1 << 32) - 1)
-_number = integer(1, (1 << 32) - 1)
-_size = integer(0, (1 << 63) - 1)
-_signed = integer(-(1 << 63), (1 << 63) - 1)
-_path = text(MAX_PATH_BYTES)
-_runs = binary(0, MAX_RUNS_BYTES)
-_priority = integer(0, 255)
+def _tenant(value: Any) -> str:
+    valid = type(value) is str and re.fullmatch(TENANT_PATTERN, value)
+    return "" if valid else "must be 1 to 64 letters, digits, dots, dashes and underscores"
 
 
-class Trouble(Message):
-    """Why something was not done: an error of the taxonomy, as the other node tells it."""
+# Older nodes cut the paths that they only show one byte later.
+_path = text(MAX_PATH_BYTES + 1)
+_Path = Annotated[str, _path]
+_Id = Annotated[bytes, binary(16)]
+_Hash = Annotated[bytes, binary(32)]
+_Flag = Annotated[bool, boolean]
+_Index = Annotated[int, integer(0, (1 << 32) - 1)]
+_Number = Annotated[int, integer(1, (1 << 32) - 1)]
+_Size = Annotated[int, integer(0, (1 << 63) - 1)]
+_Sentence = Annotated[str, text(1024)]
+_Runs = Annotated[bytes, binary(0, MAX_RUNS_BYTES)]
+_Priority = Annotated[int, integer(0, 255)]
+_OnChange = Annotated[OnChange, one_of(*get_args(OnChange))]
+_Policy = Annotated[str, one_of(*get_args(DedupPolicy))]
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "code": text(64),
-        "what": text(1024),
-        "why": text(4096),
-        "remedy": text(1024),
-        "key": text(128),
-    }
-    code: str
-    what: str
-    why: str
-    remedy: str
-    key: str
+
+class Trouble(Checked):
+    """An error on the wire. Every answer has one as its first field, or None."""
+
+    code: Annotated[str, text(64)]
+    what: _Sentence
+    why: Annotated[str, text(4096)]
+    remedy: _Sentence
+    key: Annotated[str, text(128)]
 
     @classmethod
-    def of(cls, exc: NovaCronError) -> Trouble:
-        return cls(
-            exc.code[:64],
-            _cut(exc.what, 1024),
-            _cut(exc.why, 4096),
-            _cut(exc.remedy, 1024),
-            exc.key[:128],
-        )
+    def of(cls, exc: NovaCronError) -> Self:
+        what, remedy = shortened(exc.what, 1024), shortened(exc.remedy, 1024)
+        return cls(exc.code[:64], what, shortened(exc.why, 4096), remedy, exc.key[:128])
 
 
-def _cut(text: str, max_bytes: int) -> str:
-    data = text.encode("utf-8", "replace")
-    return data[:max_bytes].decode("utf-8", "ignore")
+_Trouble = Annotated[Trouble | None, optional(nested(Trouble))]
 
 
-_trouble = optional(nested(Trouble))
+class Outcome(Checked):
+    """The answer to a request that returns nothing."""
+
+    trouble: _Trouble
 
 
-class Begin(Message):
-    """Sender: a transfer begins, or goes on after an interruption. What was under way for it on
-    another link is given up by the receiver before it answers.
+class Begin(Checked):
+    """Sender: a transfer begins, or resumes. The receiver ends the previous attempt before it answers.
 
-    ``path``: where to, as the receiver's operator would write it; not looked at when ``expected``,
-    the id of a pull, is there. ``into``: a directory to put the entries in, even a single one.
+    ``path``: the destination; ignored if ``expected``, the id of a pull, is set. ``into``: the
+    destination is a directory to put the entries in, even a single one.
     """
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "link": _id,
-        "path": _path,
-        "into": boolean,
-        "overwrite": boolean,
-        "on_change": one_of("refuse", "restart"),
-        "priority": _priority,
-        "expected": optional(_id),
-    }
-    transfer: bytes
-    link: bytes
-    path: str
-    into: bool
-    overwrite: bool
-    on_change: str
-    priority: int
-    expected: bytes | None
+    transfer: _Id
+    link: _Id
+    path: _Path
+    into: _Flag
+    overwrite: _Flag
+    on_change: _OnChange
+    priority: _Priority
+    expected: Annotated[bytes | None, optional(binary(16))]
 
 
-class Begun(Message):
-    """``checksum``: of chunks. ``resumed``: the receiver knew the transfer. ``destination``: where
-    it writes, for people."""
+class Begun(Checked):
+    """``resumed``: the receiver knew the transfer. ``destination``: where it writes, for display."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "trouble": _trouble,
-        "checksum": one_of("crc32"),
-        "resumed": boolean,
-        "destination": _path,
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    trouble: Trouble | None
-    checksum: str
-    resumed: bool
-    destination: str
+    trouble: _Trouble
+    checksum: Annotated[str, one_of("crc32")] = "crc32"
+    resumed: _Flag = False
+    destination: _Path = ""
 
 
-class Entry(Message):
-    """One file or directory. ``path`` is relative to the destination, empty for the destination
-    itself. ``identity`` changes when the source does. ``number`` and ``generation`` name the object
-    on the link."""
+class AskDedup(Checked):
+    """Sender, once after :class:`Begin`: the tenant, and whether to look for blocks. ``scheme``: how
+    the sender cuts files, 0 if it does not. ``min_bytes``: smaller files are not worth the search."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "entry": _index,
-        "number": _number,
-        "generation": _index,
-        "path": _path,
-        "kind": one_of("file", "dir"),
-        "size": _size,
-        "mode": integer(0, 0o7777),
-        "mtime_ns": _signed,
-        "sparse": boolean,
-        "chunk_bytes": _chunk_bytes,
-        "identity": _hash,
-    }
-    entry: int
-    number: int
-    generation: int
-    path: str
-    kind: str
-    size: int
-    mode: int
-    mtime_ns: int
-    sparse: bool
-    chunk_bytes: int
-    identity: bytes
+    transfer: _Id
+    tenant: Annotated[str, _tenant]
+    policy: _Policy
+    scheme: _Index
+    min_bytes: _Size
 
 
-class Entries(Message):
-    """Sender: the next few. The totals are of all there will be, as far as is known."""
+class Dedup(Checked):
+    """``scheme``: 0 if the receiver will not look for blocks. ``policy``: the one chosen at the node
+    where the transfer was requested."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "total_files": _size,
-        "total_bytes": _size,
-        "entries": list_of(nested(Entry), MAX_ENTRIES, 1),
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"entries": Entry}
-    transfer: bytes
-    total_files: int
-    total_bytes: int
-    entries: list[Entry]
+    trouble: _Trouble
+    policy: _Policy = "never"
+    scheme: _Index = NO_SCHEME
 
 
-class EntryState(Message):
-    """``wanted``: the object is expected now, or after :class:`Start` where ``held`` (chunks) is
-    not 0. ``blocks``: as wanted, and always after :class:`Start`; before that the sender may tell its
-    blocks (:mod:`~novacron.dwcp.amst.transfers.block_messages`), if it has said that it can. ``done``: it is
-    there. ``refused``: with the trouble."""
+class Entry(Checked):
+    """One file or directory. ``path`` is relative to the destination. ``identity`` changes when the
+    source does. ``number`` and ``generation`` name the object on the link."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "entry": _index,
-        "state": one_of(*WANTED, "done", "refused"),
-        "held": _size,
-        "trouble": _trouble,
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    entry: int
-    state: str
-    held: int
-    trouble: Trouble | None
+    entry: _Index
+    number: _Number
+    generation: _Index
+    path: _Path
+    kind: Annotated[str, one_of("file", "dir")]
+    size: _Size
+    mode: Annotated[int, integer(0, 0o7777)]
+    mtime_ns: Annotated[int, integer(-(1 << 63), (1 << 63) - 1)]
+    sparse: _Flag
+    chunk_bytes: Annotated[int, _chunk_bytes]
+    identity: _Hash
 
 
-class EntriesTaken(Message):
-    checks: ClassVar[Mapping[str, Check]] = {
-        "trouble": _trouble,
-        "entries": list_of(nested(EntryState), MAX_ENTRIES),
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble, "entries": EntryState}
-    trouble: Trouble | None
-    entries: list[EntryState]
+class Entries(Checked):
+    """Sender: the next entries, and the totals of the whole transfer as far as they are known."""
+
+    transfer: _Id
+    total_files: _Size
+    total_bytes: _Size
+    entries: Annotated[list[Entry], list_of(nested(Entry), MAX_ENTRIES, 1)]
 
 
-class AskHave(Message):
-    """Sender: which chunks of an object are held, from chunk ``first`` on?"""
+class EntryState(Checked):
+    """``wanted``: the object is expected now, or after :class:`Start` if ``held`` (chunks) is not 0.
+    ``blocks``: it is expected after :class:`Blocks` and :class:`Start`. ``done``: the receiver has the
+    entry. ``refused``: ``trouble`` says why."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "entry": _index,
-        "first": _size,
-    }
-    transfer: bytes
-    entry: int
-    first: int
+    entry: _Index
+    state: Annotated[str, one_of(*WANTED, "done", "refused")]
+    held: _Size
+    trouble: _Trouble
 
 
-class HavePage(Message):
-    """``runs``: packed (:mod:`~novacron.dwcp.runs`), of chunks of the whole object. ``leaves``:
-    theirs. ``next``: where the next page begins, 0 after the last."""
-
-    checks: ClassVar[Mapping[str, Check]] = {
-        "trouble": _trouble,
-        "runs": _runs,
-        "leaves": binary(0, HAVE_CHUNKS * 4),
-        "next": _size,
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    trouble: Trouble | None
-    runs: bytes
-    leaves: bytes
-    next: int
+class EntriesTaken(Checked):
+    trouble: _Trouble
+    entries: Annotated[Sequence[EntryState], list_of(nested(EntryState), MAX_ENTRIES)] = ()
 
 
-class Start(Message):
-    """Sender: the chunks held are as the source's, but for those in ``drop`` (packed runs); all of
-    them are to be dropped when ``drop_all``. The object is expected when this is answered."""
+class Blocks(Checked):
+    """Sender: a page of a file's blocks, in order. ``begin``: where the previous page ended.
+    ``places``: packed by :func:`~novacron.dwcp.hde.blocks.core.pack_places`. ``end``: up to here every
+    byte outside the blocks is zero. ``last``: no page follows."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "entry": _index,
-        "drop_all": boolean,
-        "drop": _runs,
-    }
-    transfer: bytes
-    entry: int
-    drop_all: bool
-    drop: bytes
+    transfer: _Id
+    entry: _Index
+    begin: _Size
+    end: _Size
+    places: Annotated[bytes, binary(0, MAX_PLACES_BYTES)]
+    digests: Annotated[bytes, binary(0, MAX_BLOCKS * DIGEST_BYTES)]
+    last: _Flag
 
 
-class Outcome(Message):
-    checks: ClassVar[Mapping[str, Check]] = {
-        "trouble": _trouble,
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    trouble: Trouble | None
+class BlocksHeld(Checked):
+    """``held``: a bitmap of the page's blocks that the receiver found, verified and copied. It does
+    not look for blocks in chunks that are in its journal."""
+
+    trouble: _Trouble
+    held: Annotated[bytes, binary(0, MAX_BLOCKS // 8)] = b""
 
 
-class FinishObject(Message):
-    checks: ClassVar[Mapping[str, Check]] = {
-        "entry": _index,
-        "root": _hash,
-    }
-    entry: int
-    root: bytes
+class AskHave(Checked):
+    """Sender: which chunks of an object does the receiver have, from chunk ``first`` on?"""
+
+    transfer: _Id
+    entry: _Index
+    first: _Size
 
 
-class Finish(Message):
-    """Sender: these were sent whole; check them against their roots and give them their names."""
+class HavePage(Checked):
+    """``runs``: the chunks, packed (:mod:`~novacron.dwcp.runs`). ``leaves``: their checksums.
+    ``next``: where the next page begins, 0 after the last."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "objects": list_of(nested(FinishObject), MAX_ENTRIES, 1),
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"objects": FinishObject}
-    transfer: bytes
-    objects: list[FinishObject]
+    trouble: _Trouble
+    runs: _Runs = b""
+    leaves: Annotated[bytes, binary(0, HAVE_CHUNKS * 4)] = b""
+    next: _Size = 0
 
 
-class FinishedObject(Message):
-    checks: ClassVar[Mapping[str, Check]] = {
-        "entry": _index,
-        "trouble": _trouble,
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    entry: int
-    trouble: Trouble | None
+class Start(Checked):
+    """Sender: discard the chunks in ``drop``, or all, since they differ from the source; then expect
+    the object."""
+
+    transfer: _Id
+    entry: _Index
+    drop_all: _Flag
+    drop: _Runs
 
 
-class Finished(Message):
-    checks: ClassVar[Mapping[str, Check]] = {
-        "trouble": _trouble,
-        "objects": list_of(nested(FinishedObject), MAX_ENTRIES),
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble, "objects": FinishedObject}
-    trouble: Trouble | None
-    objects: list[FinishedObject]
+class FinishObject(Checked):
+    entry: _Index
+    root: _Hash
 
 
-class Drop(Message):
-    """Sender: this entry will not come in this attempt, because of the trouble. What there is of
-    it stays for another."""
+class Finish(Checked):
+    """Sender: these objects were sent whole; verify their tree hashes and commit the files."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "entry": _index,
-        "trouble": nested(Trouble),
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    transfer: bytes
-    entry: int
-    trouble: Trouble
+    transfer: _Id
+    objects: Annotated[list[FinishObject], list_of(nested(FinishObject), MAX_ENTRIES, 1)]
 
 
-class LeftOut(Message):
-    """What a directory holds and the sender cannot send."""
-
-    checks: ClassVar[Mapping[str, Check]] = {"path": _path, "why": text(1024)}
-    path: str
-    why: str
-
-    @classmethod
-    def of(cls, path: str, why: str) -> LeftOut:
-        return cls(_cut(path, MAX_PATH_BYTES), _cut(why, 1024))
+class FinishedObject(Checked):
+    entry: _Index
+    trouble: _Trouble
 
 
-class Skipped(Message):
-    """Sender, before the end: ``total`` were left out, and the ``first`` of them. The command that asked
-    for the transfer may run at the receiver."""
-
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "total": _size,
-        "first": list_of(nested(LeftOut), MAX_ENTRIES),
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"first": LeftOut}
-    transfer: bytes
-    total: int
-    first: list[LeftOut]
+class Finished(Checked):
+    trouble: _Trouble
+    objects: Annotated[Sequence[FinishedObject], list_of(nested(FinishedObject), MAX_ENTRIES)] = ()
 
 
-class End(Message):
-    """Sender: the transfer is over. What is partial stays where it failed, and goes where it was
-    cancelled."""
+class Drop(Checked):
+    """Sender: this entry will not come in this attempt. The receiver keeps its part file."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "state": one_of("done", "failed", "cancelled"),
-        "trouble": _trouble,
-    }
-    inner: ClassVar[Mapping[str, type[Message]]] = {"trouble": Trouble}
-    transfer: bytes
-    state: str
-    trouble: Trouble | None
+    transfer: _Id
+    entry: _Index
+    trouble: Annotated[Trouble, nested(Trouble)]
 
 
-class Control(Message):
-    """Receiver: what its operator wants of the sender."""
+class FileFault(Checked):
+    """A file that failed or was skipped."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "action": one_of("pause", "resume", "cancel", "limit"),
-        "limit_bps": _size,
-    }
-    transfer: bytes
-    action: str
-    limit_bps: int
+    path: _Path
+    why: _Sentence
 
 
-class Pause(Message):
-    """Sender: it stopped sending for a while, or goes on."""
+class Skipped(Checked):
+    """Sender, before the end: how many files were skipped, and the first of them. The command that
+    reports them may run at the receiver."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "paused": boolean,
-    }
-    transfer: bytes
-    paused: bool
+    transfer: _Id
+    total: _Size
+    first: Annotated[list[FileFault], list_of(nested(FileFault), MAX_ENTRIES)]
 
 
-class Pull(Message):
-    """Receiver: send me that. Asked again, it tells of the same transfer."""
+class End(Checked):
+    """Sender: the transfer is over. Part files stay if it failed, and go if it was cancelled."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "transfer": _id,
-        "paths": list_of(_path, MAX_PATHS, 1),
-        "recursive": boolean,
-        "on_change": one_of("refuse", "restart"),
-        "priority": _priority,
-        "limit_bps": _size,
-        "deadline_ms": _size,
-        "again": boolean,
-    }
-    transfer: bytes
-    paths: list[str]
-    recursive: bool
-    on_change: str
-    priority: int
-    limit_bps: int
-    deadline_ms: int
-    """Milliseconds from now; 0: none."""
-    again: bool
-    """Also where that transfer failed before."""
+    transfer: _Id
+    state: Annotated[str, one_of("done", "failed", "cancelled")]
+    trouble: _Trouble
 
 
-class OpenStream(Message):
-    """A byte stream for *service*: ``number`` carries what the asking side sends, ``back`` what
-    comes back. ``window``: bytes that may be unread, in each direction."""
+class Control(Checked):
+    """Receiver: a command of its operator, for the sender to carry out."""
 
-    checks: ClassVar[Mapping[str, Check]] = {
-        "stream": _id,
-        "link": _id,
-        "number": _number,
-        "back": _number,
-        "window": integer(65536, 1 << 32),
-        "service": text(64),
-    }
-    stream: bytes
-    link: bytes
-    number: int
-    back: int
-    window: int
-    service: str
+    transfer: _Id
+    action: Annotated[str, one_of("pause", "resume", "cancel", "limit")]
+    limit_bps: _Size
+
+
+class Pause(Checked):
+    """Sender: the transfer was paused, or resumed."""
+
+    transfer: _Id
+    paused: _Flag
+
+
+class Pull(Checked):
+    """Receiver: send these paths. Repeating the request starts no second transfer."""
+
+    transfer: _Id
+    paths: Annotated[list[str], list_of(_path, MAX_PATHS, 1)]
+    recursive: _Flag
+    on_change: _OnChange
+    priority: _Priority
+    limit_bps: _Size
+    deadline_ms: _Size
+    """From now; 0: none."""
+    again: _Flag
+    """Start the transfer even if it failed before."""
+
+
+class OpenStream(Checked):
+    """Open a byte stream to ``service``. Object ``number`` carries the caller's bytes, ``back`` the
+    service's. ``window``: bytes that may be unread, in each direction."""
+
+    stream: _Id
+    link: _Id
+    number: _Number
+    back: _Number
+    window: Annotated[int, integer(65536, 1 << 32)]
+    service: Annotated[str, text(64)]
+
+
+REQUESTS: Final[dict[type[Message], tuple[str, Callable[[Trouble | None], Message]]]] = {
+    Begin: ("amst.begin", Begun),
+    AskDedup: ("amst.dedup", Dedup),
+    Entries: ("amst.entries", EntriesTaken),
+    Blocks: ("amst.blocks", BlocksHeld),
+    AskHave: ("amst.have", HavePage),
+    Start: ("amst.start", Outcome),
+    Finish: ("amst.finish", Finished),
+    Drop: ("amst.drop", Outcome),
+    Skipped: ("amst.skipped", Outcome),
+    End: ("amst.end", Outcome),
+    Control: ("amst.control", Outcome),
+    Pause: ("amst.pause", Outcome),
+    Pull: ("amst.pull", Outcome),
+    OpenStream: ("amst.stream", Outcome),
+}
+"""The method and the answer of each request. A refusal is the answer with its defaults."""

@@ -1,4 +1,4 @@
-"""What is to be sent: PATHs, walked into entries, and opened one after the other.
+"""The sources of a transfer: PATHs, walked into entries and opened one after the other.
 
 It goes by the rules of ``cp -r``:
 
@@ -22,20 +22,17 @@ import os
 import stat
 from collections.abc import Iterator, Sequence
 from struct import Struct
-from typing import Final, Self
+from typing import Final
 
-from novacron.dwcp.amst.transfers.paths import (
-    MAX_PATH_BYTES,
-    Confinement,
-    Place,
-    fault_of_name,
-    fault_of_path,
-)
+from novacron.dwcp.amst.transfers.messages import FileFault, shortened
+from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES
+from novacron.dwcp.amst.transfers.paths import Confinement, Place, fault_of_name, fault_of_path
+from novacron.dwcp.chunks import Descriptor
 from novacron.dwcp.errors import SourceChangedError, SourceInvalidError, SourceReadError
 from novacron.record import Record
 
 MAX_SKIPPED: Final = 1000
-"""Of so many the paths are kept; of more only the number."""
+"""Skipped paths that are kept; further ones are only counted."""
 MAX_DEPTH: Final = 100
 """Directories inside each other; each costs a descriptor while it is walked."""
 _BLOCK_BYTES: Final = 512
@@ -46,7 +43,7 @@ _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _FILE: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
-class Entry(Record):
+class SourceEntry(Record):
     """A file or directory of a transfer."""
 
     position: int
@@ -60,7 +57,7 @@ class Entry(Record):
     mode: int
     """Permission bits, 0 to 0o777."""
     mtime_ns: int
-    """See :func:`told_time`."""
+    """See :func:`clamped_time`."""
     sparse: bool
     """It takes less room than its size: worth looking for holes."""
     identity: bytes
@@ -71,22 +68,16 @@ class Entry(Record):
     """Number of its device, and its own there."""
 
 
-class Skipped(Record):
-    path: str
-    why: str
+class SourceFile(Descriptor):
+    """A file that is open for sending."""
 
-
-class SourceFile:
-    """A file that is opened for sending. Closed by whoever opened it."""
-
-    def __init__(self, descriptor: int, entry: Entry, path: str) -> None:
-        self.descriptor = descriptor
+    def __init__(self, descriptor: int, entry: SourceEntry, path: str) -> None:
+        super().__init__(descriptor)
         self.entry = entry
         self.path = path
 
     def check_unchanged(self) -> None:
-        """To be called before the transfer of the file is called done: what was read in the
-        meantime may be of two versions.
+        """Call it after the last read: otherwise the content sent may be a mix of two versions.
 
         A write that changes neither the time nor the size is not noticed. Linux 6.13 and later
         give every write that somebody could tell from the one before another time; older kernels
@@ -97,26 +88,13 @@ class SourceFile:
           SourceChangedError: it is not what it was when it was listed.
         """
         found, entry = os.fstat(self.descriptor), self.entry
-        now = found.st_size, told_time(found.st_mtime_ns), (found.st_dev, found.st_ino)
+        now = found.st_size, clamped_time(found.st_mtime_ns), (found.st_dev, found.st_ino)
         if now != (entry.size, entry.mtime_ns, entry.inode) or not found.st_nlink:
             raise _changed(self.path)
 
-    def close(self) -> None:
-        """Harmless when repeated."""
-        descriptor, self.descriptor = self.descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
-
 
 class _Root(Record):
-    """A PATH: the directory above it, opened (None: the working directory), and how it is called
-    there, here and on the other side."""
+    """A PATH: the directory above it if it is confined, the path to open, and the one for messages."""
 
     place: Place | None
     opened: str
@@ -142,7 +120,7 @@ class Sources:
           SourceReadError: it is not there or may not be read.
           PathDeniedError: it lies outside of *confinement*.
         """
-        self.skipped: list[Skipped] = []
+        self.skipped: list[FileFault] = []
         self.skipped_total = 0
         self._confinement = confinement
         self._recursive = recursive
@@ -150,16 +128,21 @@ class Sources:
         self._above: dict[tuple[int, int], Place] = {}
         """Directories that PATHs are in, by device and inode: a thousand files of one take one
         descriptor."""
+        names: set[str] = set()
         try:
-            for path in paths:
-                self._roots.append(self._open_root(path))
-                self._check_root(self._roots[-1])
-            self._check_names()
+            for root in map(self._open_root, paths):
+                self._check_root(root)
+                if not root.name and len(paths) > 1:
+                    raise _invalid(root.shown, "it has no name of its own, so it goes alone")
+                if root.name in names:
+                    raise _invalid(root.shown, f"another path would arrive as {root.name!r} too")
+                names.add(root.name)
+                self._roots.append(root)
         except BaseException:
             self.close()
             raise
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[SourceEntry]:
         """Walk: a directory before what is in it, names in the order of their bytes, so that the
         same files give the same entries each time. Holds the names of the directories on the way
         to where it is, and no more.
@@ -174,13 +157,13 @@ class Sources:
         for number, root in enumerate(self._roots):
             for path, found in self._walk(root):
                 directory = stat.S_ISDIR(found.st_mode)
-                yield Entry(
+                yield SourceEntry(
                     position,
                     path,
                     "dir" if directory else "file",
                     0 if directory else found.st_size,
                     stat.S_IMODE(found.st_mode) & 0o777,
-                    told_time(found.st_mtime_ns),
+                    clamped_time(found.st_mtime_ns),
                     not directory and found.st_blocks * _BLOCK_BYTES < found.st_size,
                     identity_of(found),
                     number,
@@ -188,7 +171,14 @@ class Sources:
                 )
                 position += 1
 
-    def open(self, entry: Entry) -> SourceFile:
+    def refresh(self, entry: SourceEntry) -> SourceEntry:
+        """*entry* as it is now. Takes a whole walk, which is rare enough. Raises SourceReadError."""
+        for found in self.entries():
+            if (found.path, found.kind) == (entry.path, entry.kind):
+                return found._replace(position=entry.position)
+        raise SourceReadError(f"{entry.path!r} is gone")
+
+    def open(self, entry: SourceEntry) -> SourceFile:
         """Open a file of the walk, following no symbolic link that was put in its way since.
 
         Raises:
@@ -222,8 +212,7 @@ class Sources:
     # Roots ---------------------------------------------------------------------------------
 
     def _open_root(self, path: str) -> _Root:
-        named = [part for part in path.split("/") if part]
-        name = "" if not named or named[-1] in (".", "..") else named[-1]
+        name = name_of(path)
         if not path or "\0" in path:
             raise _invalid(path, "it is no path")
         if name and (fault := fault_of_name(name)):
@@ -252,15 +241,6 @@ class Sources:
         elif not stat.S_ISREG(found.st_mode):
             raise _invalid(root.shown, f"it is {_kind(found.st_mode)}")
 
-    def _check_names(self) -> None:
-        names: set[str] = set()
-        for root in self._roots:
-            if not root.name and len(self._roots) > 1:
-                raise _invalid(root.shown, "it has no name of its own, so it goes alone")
-            if root.name in names:
-                raise _invalid(root.shown, f"another path would arrive as {root.name!r} too")
-            names.add(root.name)
-
     def _stat_root(self, root: _Root) -> os.stat_result:
         try:
             if root.place is None:
@@ -280,93 +260,65 @@ class Sources:
         descriptor = self._open_at_root(root, _DIRECTORY)
         for index, part in enumerate(below):
             flags = _FILE if index == len(below) - 1 else _DIRECTORY
-            try:
-                descriptor, above = (
-                    os.open(part, flags | os.O_NOFOLLOW, dir_fd=descriptor),
-                    descriptor,
-                )
-            except BaseException:
-                os.close(descriptor)
-                raise
-            os.close(above)
+            with Descriptor(descriptor):
+                descriptor = os.open(part, flags | os.O_NOFOLLOW, dir_fd=descriptor)
         return descriptor
 
     # The walk ------------------------------------------------------------------------------
 
     def _walk(self, root: _Root) -> Iterator[tuple[str, os.stat_result]]:
         found = self._stat_root(root)
-        if root.name:
-            yield root.name, found
         if not stat.S_ISDIR(found.st_mode):
+            yield root.name, found
             return
-        stack: list[tuple[int, str, Iterator[str]]] = []
         try:
-            try:
-                self._enter(stack, self._open_at_root(root, _DIRECTORY), root.name)
-            except OSError as exc:
-                raise unreadable(root.shown, exc) from exc
-            while stack:
-                descriptor, above, names = stack[-1]
-                name = next(names, None)
-                if name is None:
-                    stack.pop()
-                    os.close(descriptor)
-                    continue
+            yield from self._walk_directory(
+                self._open_at_root(root, _DIRECTORY), root.name, found, 1
+            )
+        except OSError as exc:
+            raise unreadable(root.shown, exc) from exc
+
+    def _walk_directory(
+        self, directory: int, above: str, itself: os.stat_result, depth: int
+    ) -> Iterator[tuple[str, os.stat_result]]:
+        """Takes over *directory*. Raises OSError before the first entry if it cannot be listed."""
+        with Descriptor(directory):
+            names = sorted(os.listdir(directory), key=os.fsencode)
+            if above:
+                yield above, itself
+            for name in names:
                 path = f"{above}/{name}" if above else name
-                entry = self._look(descriptor, name, path, len(stack))
-                if entry is None:
-                    continue
-                if not stat.S_ISDIR(entry.st_mode):
-                    yield path, entry
-                    continue
                 try:
-                    below = os.open(name, _DIRECTORY | os.O_NOFOLLOW, dir_fd=descriptor)
-                    self._enter(stack, below, path)
+                    found = os.stat(name, dir_fd=directory, follow_symlinks=False)
+                    if fault := fault_of_path(path):
+                        self._skip(path, fault)
+                    elif stat.S_ISREG(found.st_mode):
+                        yield path, found
+                    elif not stat.S_ISDIR(found.st_mode):
+                        self._skip(path, f"it is {_kind(found.st_mode)}")
+                    elif depth >= MAX_DEPTH:
+                        self._skip(path, f"it is more than {MAX_DEPTH} directories deep")
+                    else:
+                        below = os.open(name, _DIRECTORY | os.O_NOFOLLOW, dir_fd=directory)
+                        yield from self._walk_directory(below, path, found, depth + 1)
                 except OSError as exc:
                     self._skip(path, exc.strerror or str(exc))
-                    continue
-                yield path, entry
-        finally:
-            for descriptor, _, _ in stack:
-                os.close(descriptor)
-
-    def _enter(
-        self, stack: list[tuple[int, str, Iterator[str]]], descriptor: int, path: str
-    ) -> None:
-        """Takes over *descriptor*."""
-        try:
-            names = sorted(os.listdir(descriptor), key=os.fsencode)
-        except BaseException:
-            os.close(descriptor)
-            raise
-        stack.append((descriptor, path, iter(names)))
-
-    def _look(self, parent: int, name: str, path: str, depth: int) -> os.stat_result | None:
-        """None: it was skipped."""
-        try:
-            found = os.stat(name, dir_fd=parent, follow_symlinks=False)
-        except OSError as exc:
-            self._skip(path, exc.strerror or str(exc))
-            return None
-        why = fault_of_path(path)
-        if not why and not (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
-            why = f"it is {_kind(found.st_mode)}"
-        if not why and stat.S_ISDIR(found.st_mode) and depth >= MAX_DEPTH:
-            why = f"it is more than {MAX_DEPTH} directories deep"
-        if why:
-            self._skip(path, why)
-            return None
-        return found
 
     def _skip(self, path: str, why: str) -> None:
         self.skipped_total += 1
         if len(self.skipped) < MAX_SKIPPED:
             # For people and messages: nothing that a terminal or UTF-8 chokes on.
             shown = path if path.isprintable() else ascii(path)
-            self.skipped.append(Skipped(shown[:MAX_PATH_BYTES], why))
+            self.skipped.append(FileFault(shortened(shown, MAX_PATH_BYTES), shortened(why, 1024)))
 
 
-def told_time(time_ns: int) -> int:
+def name_of(path: str) -> str:
+    """The name that the PATH *path* arrives under; empty if it has none of its own."""
+    name = path.rstrip("/").rpartition("/")[2]
+    return "" if name in (".", "..") else name
+
+
+def clamped_time(time_ns: int) -> int:
     """*time_ns*, or the nearest that a message can hold. File systems have times outside of 1677 to
     2262, mostly from a clock that was wrong, and what is in the file is worth no less for that."""
     return min(max(time_ns, -(1 << 63)), (1 << 63) - 1)
@@ -376,22 +328,19 @@ def identity_of(found: os.stat_result) -> bytes:
     """SHA-256 of size, mtime, ctime (ns), device and inode, for nodes of the first release: they go on
     with a file that has the one they know. It changes with more than the content, so that newer ones go
     by size and time, see :func:`~novacron.dwcp.amst.transfers.store.version_of`."""
-    times = (told_time(found.st_mtime_ns), told_time(found.st_ctime_ns))
+    times = (clamped_time(found.st_mtime_ns), clamped_time(found.st_ctime_ns))
     fields = (found.st_size, *times, found.st_dev, found.st_ino)
     return hashlib.sha256(b"novacron amst identity" + _IDENTITY.pack(*fields)).digest()
 
 
 def _kind(mode: int) -> str:
-    for is_kind, name in (
-        (stat.S_ISLNK, "a symbolic link"),
-        (stat.S_ISFIFO, "a pipe"),
-        (stat.S_ISSOCK, "a socket"),
-        (stat.S_ISBLK, "a block device"),
-        (stat.S_ISCHR, "a device"),
-    ):
-        if is_kind(mode):
-            return name
-    return "no regular file"
+    return {
+        stat.S_IFLNK: "a symbolic link",
+        stat.S_IFIFO: "a pipe",
+        stat.S_IFSOCK: "a socket",
+        stat.S_IFBLK: "a block device",
+        stat.S_IFCHR: "a device",
+    }.get(stat.S_IFMT(mode), "no regular file")
 
 
 def _invalid(path: str, why: str) -> SourceInvalidError:

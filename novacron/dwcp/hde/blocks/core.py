@@ -1,10 +1,11 @@
-"""What is decided about blocks: how they are written down, and which chunks those that are held make.
+"""Blocks as data: how a page of them is packed, and which chunks the receiver's blocks cover.
 
 Nothing here reads a file or a clock.
 """
 
 from __future__ import annotations
 
+import os
 from array import array
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeAlias
@@ -17,13 +18,11 @@ DIGEST_BYTES: Final = 32
 MAX_BLOCKS: Final = 4096
 """In one page: 256 MiB of content on average, and 150 KiB of message."""
 MAX_PLACES_BYTES: Final = MAX_BLOCKS * 13
-"""Of the places in one page: gaps below 2^63 and sizes. Where there are few holes it is four each."""
+"""The packed offsets and sizes of one page at worst; with few holes a block takes four bytes."""
 MAX_RANGES: Final = 1 << 18
 """Held ranges of partly held chunks that a sender remembers of one file; 4 MiB of memory. Chunks past
 that are sent whole, which is never wrong."""
 
-POLICIES: Final = ("auto", "always", "never")
-MAX_TENANT_BYTES: Final = 128
 
 Block: TypeAlias = tuple[int, int, bytes]
 """Offset, size, digest."""
@@ -47,15 +46,30 @@ messages. With 32 KiB it would be 41 KiB and 1 MiB, with 128 KiB 146 KiB and a q
 of random content, 50 changes of one byte each)."""
 
 
-def fault_of_tenant(name: str) -> str:
-    """Why *name* cannot be that of a tenant; empty where it can."""
-    if not name:
-        return "it is empty"
-    if not name.isprintable():
-        return "it has characters that cannot be printed"
-    if len(name.encode("utf-8", "replace")) > MAX_TENANT_BYTES:
-        return f"it is longer than {MAX_TENANT_BYTES} bytes"
-    return ""
+class Stamp(Record):
+    """Identifies the version of a file that was indexed. It needs the ctime: a file that replaced
+    another may have the same size, the same mtime and, since they are reused, the same inode."""
+
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+    inode: int
+
+    @classmethod
+    def of(cls, found: os.stat_result) -> Stamp:
+        fields = (found.st_size, found.st_mtime_ns, found.st_ctime_ns, found.st_ino)
+        # Some file systems exceed SQLite's signed 64 bits. Wrapping keeps different values apart.
+        return cls(*((field + (1 << 63)) % (1 << 64) - (1 << 63) for field in fields))
+
+
+class Location(Record):
+    """Where the index says that a block lies."""
+
+    file: int
+    path: bytes
+    stamp: Stamp
+    offset: int
+    size: int
 
 
 def pack_places(blocks: Sequence[Block], begin: int) -> bytes:
@@ -69,9 +83,7 @@ def pack_places(blocks: Sequence[Block], begin: int) -> bytes:
     return bytes(packed)
 
 
-def unpack_blocks(
-    places: bytes, digests: bytes, begin: int, end: int, scheme: Scheme = SCHEME
-) -> list[Block]:
+def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[Block]:
     """The inverse of :func:`pack_places`, with each block's digest.
 
     Args:
@@ -90,7 +102,7 @@ def unpack_blocks(
         gap, position = runs.read_number(places, position)
         size, position = runs.read_number(places, position)
         offset, begin = begin + gap, begin + gap + size
-        if not 0 < size <= scheme.maximum:
+        if not 0 < size <= SCHEME.maximum:
             raise ValueError(f"a block of {size} bytes")
         if begin > end:
             raise ValueError(f"a block up to {begin}, of {end} bytes")
@@ -133,7 +145,7 @@ class Coverage:
         self._ranges: list[Range] = []
 
     def add(self, chunk: int, offset: int, size: int, held: bool) -> Chunk | None:
-        """The chunk before, where this piece is the first of another one and some of it is held."""
+        """Add a piece. If it begins a new chunk, returns the previous one, unless none of that is held."""
         before = None
         if chunk != self._chunk:
             before = self.finish(self._size)
@@ -146,19 +158,19 @@ class Coverage:
             self._ranges.append((offset, size))
         return before
 
-    def finish(self, told: int) -> Chunk | None:
-        """The last one. What lies behind *told* was not told of: it need not be zero."""
+    def finish(self, offered: int) -> Chunk | None:
+        """End the current chunk. Bytes after *offered* are unknown, and need not be zero."""
         chunk = None
         if self._ranges:
             end = min(self._size, (self._chunk + 1) * self._chunk_bytes)
-            whole = not self._missing and end <= told
+            whole = not self._missing and end <= offered
             chunk = Chunk(self._chunk, whole, tuple(self._ranges))
         self._chunk, self._missing, self._ranges = -1, False, []
         return chunk
 
 
 class Tally:
-    """What a sender remembers of the answers: four bytes a chunk, and :data:`MAX_RANGES`."""
+    """The sender's summary of the receiver's answers: four bytes a chunk, and :data:`MAX_RANGES`."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
         self._chunk_bytes = chunk_bytes
@@ -176,8 +188,8 @@ class Tally:
             for chunk, start, length in pieces(offset, size, self._chunk_bytes):
                 self._note(self._coverage.add(chunk, start, length, is_held))
 
-    def finish(self, told: int) -> None:
-        self._note(self._coverage.finish(told))
+    def finish(self, offered: int) -> None:
+        self._note(self._coverage.finish(offered))
 
     def _note(self, chunk: Chunk | None) -> None:
         if chunk is None:
@@ -190,14 +202,11 @@ class Tally:
                 self._sizes.append(size)
 
     def whole_bytes(self, bits: runs.Bits) -> int:
-        """Of held blocks in chunks that they make whole and that are in *bits*."""
-        return sum(
-            sum(self._whole[first : first + count])
-            for first, count in runs.runs_of(bits, len(self._whole))
-        )
+        """Bytes of the held blocks in those chunks of *bits* that they cover fully."""
+        return runs.sum_over(bits, self._whole)
 
     def ranges(self, bits: runs.Bits) -> list[Range]:
-        """What is held of chunks that are not in *bits*, each as a whole."""
+        """The held ranges of partly covered chunks, except the chunks in *bits*."""
         return [
             (offset, size)
             for offset, size in zip(self._offsets, self._sizes, strict=True)

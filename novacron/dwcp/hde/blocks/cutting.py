@@ -5,17 +5,15 @@ Everything here blocks on the disk: call it in a worker thread.
 
 from __future__ import annotations
 
-import errno
-import os
 from array import array
 from collections.abc import Callable, Iterator
 from hashlib import sha256
-from itertools import islice
 from typing import Final, TypeAlias
 from zlib import crc32
 
 from novacron._native import hde
 from novacron.dwcp import runs
+from novacron.dwcp.chunks import extents, read_exactly
 from novacron.dwcp.hde.blocks.core import SCHEME, Block, pieces
 from novacron.errors import NativeError
 
@@ -23,6 +21,8 @@ Cut: TypeAlias = Callable[[memoryview, bool], list[int]]
 """``cut(data, last)``: where the blocks end that begin at the start of *data*. Unless it is the last,
 what is behind the last end is to be given again with more behind it."""
 
+BATCH_BLOCKS: Final = 512
+"""Blocks to cut in one trip to a thread, some 32 MiB, so that cancelling does not take long."""
 _WINDOW_BYTES: Final = 4 << 20
 """Read at once, and the memory of one file that is cut."""
 _ZEROS: Final = bytes(1 << 20)
@@ -80,28 +80,8 @@ def find_cut() -> tuple[Cut | None, str]:
     return lambda data, last: hde.block_ends(sizes, data, last=last), ""
 
 
-def extents(descriptor: int, size: int) -> Iterator[tuple[int, int]]:
-    """Where a file of *size* bytes holds anything: begin and end of each stretch."""
-    begin = 0
-    while begin < size:
-        try:
-            begin = os.lseek(descriptor, begin, os.SEEK_DATA)
-        except OSError as exc:
-            if exc.errno == errno.ENXIO:  # a hole up to the end of the file
-                return
-            raise
-        end = min(size, os.lseek(descriptor, begin, os.SEEK_HOLE))
-        if begin < end:
-            yield begin, end
-        begin = max(end, begin + 1)
-
-
 def blocks_of(
-    descriptor: int,
-    size: int,
-    cut: Cut,
-    *,
-    checksums: Checksums | None = None,
+    descriptor: int, size: int, cut: Cut, *, checksums: Checksums | None = None
 ) -> Iterator[Block]:
     """The blocks of the first *size* bytes, in order. What is zero belongs to none.
 
@@ -113,10 +93,11 @@ def blocks_of(
       OSError: it cannot be read.
     """
     view = memoryview(bytearray(_WINDOW_BYTES))
-    for begin, end in extents(descriptor, size):
+    for begin, end in extents(descriptor, 0, size):
         at, filled = begin, 0  # the window holds the file from `at` on
         while at < end:
-            filled = _fill(descriptor, view, at, filled, end)
+            read_exactly(descriptor, view[filled : end - at], at + filled)
+            filled = min(len(view), end - at)
             last = at + filled == end
             start = 0
             for stop in cut(view[:filled], last):
@@ -131,19 +112,3 @@ def blocks_of(
             at, filled = at + start, filled - start
     if checksums is not None:
         checksums.finish()
-
-
-def _fill(descriptor: int, view: memoryview, at: int, filled: int, end: int) -> int:
-    """How much of the file from *at* on the window holds now."""
-    room = min(len(view), end - at)
-    while filled < room:
-        count = os.preadv(descriptor, [view[filled:room]], at + filled)
-        if not count:
-            raise EOFError(f"the file ends at {at + filled}")
-        filled += count
-    return filled
-
-
-def take(blocks: Iterator[Block], count: int) -> list[Block]:
-    """The next *count* of them, or what is left."""
-    return list(islice(blocks, count))

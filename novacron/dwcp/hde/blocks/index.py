@@ -1,8 +1,8 @@
 """The index of one tenant: in which files of this node which blocks lie.
 
-An SQLite file. What it says is a hint: whoever uses it reads the block and checks its SHA-256, so an
+An SQLite file. It holds only hints: the receiver reads the block and checks its SHA-256, so an
 index that is old, damaged or made up costs time and nothing else. That is also why eight bytes of the
-digest are enough here, and why a damaged index is thrown away without a word to anybody.
+digest are enough here, and why a damaged index is thrown away without an error.
 
 Everything here blocks on the disk: call it in a worker thread. Several threads may use one index.
 """
@@ -18,18 +18,17 @@ import threading
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from novacron.durable import make_directory
-from novacron.dwcp.hde.blocks.core import SCHEME, Block
+from novacron.dwcp.hde.blocks.core import SCHEME, Block, Location, Stamp
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp.blocks")
 
 FORMAT: Final = 1
 CANDIDATES: Final = 4
-"""Places of one block that are told of: more would only help whoever fills an index with copies."""
-_BATCH: Final = 4096
+"""Locations returned for one block; more would only slow down an index that is full of copies."""
 _BUSY_SECONDS: Final = 5.0
 _SCHEMA: Final = """
 PRAGMA auto_vacuum = INCREMENTAL;
@@ -49,51 +48,19 @@ COMMIT;
 """
 
 
-class Stamp(Record):
-    """What a file looked like when it was indexed. With the time of its last change of any kind: a
-    file that came in its place may have its size, its time and, since they are used again, its inode.
-    """
-
-    size: int
-    mtime_ns: int
-    ctime_ns: int
-    inode: int
-
-    @classmethod
-    def of(cls, found: os.stat_result) -> Stamp:
-        fields = (found.st_size, found.st_mtime_ns, found.st_ctime_ns, found.st_ino)
-        return cls(*map(_stored, fields))
-
-
-class Place(Record):
-    """Where a block may lie."""
-
-    file: int
-    path: bytes
-    stamp: Stamp
-    offset: int
-    size: int
-
-
 class IndexFacts(Record):
+    """``size_bytes`` is the size of the index, ``indexed_bytes`` that of the files."""
+
     tenant: str
     files: int
     blocks: int
     size_bytes: int
-    """Of the index."""
     indexed_bytes: int
-    """Of the files."""
 
 
 def file_name(tenant: str) -> str:
-    """Of a tenant's index: no path, and no other tenant's, can be written as a name."""
+    """The file name of a tenant's index; a hash, so that no tenant can name a path."""
     return hashlib.sha256(b"novacron tenant" + tenant.encode()).hexdigest()[:32] + ".sqlite"
-
-
-def _stored(number: int) -> int:
-    """*number* as SQLite can hold it, in 64 bits with a sign: some file systems have times and inodes
-    that are not. What does not fit wraps around, which keeps different ones apart."""
-    return (number + (1 << 63)) % (1 << 64) - (1 << 63)
 
 
 def _key(digest: bytes) -> int:
@@ -101,64 +68,48 @@ def _key(digest: bytes) -> int:
 
 
 class BlockIndex:
-    """Made by :func:`open_index`; closed by whoever called it."""
+    """Made by :func:`open_index`. Files are known by the number that :meth:`begin` returns."""
 
     def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
         self.path = path
         self._connection = connection
         self._lock = threading.RLock()
 
-    # Finding ---------------------------------------------------------------------------------
+    def _rows(self, statement: str, *values: object) -> list[Any]:
+        with self._lock:
+            return self._connection.execute(statement, values).fetchall()
 
-    def find(self, digests: Sequence[bytes]) -> list[list[Place]]:
-        """For each where it may lie, at most :data:`CANDIDATES` places."""
+    def _change(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
+        with self._lock, self._connection:
+            self._connection.executemany(statement, rows)
+
+    def find(self, digests: Sequence[bytes]) -> list[list[Location]]:
+        """For each digest, at most :data:`CANDIDATES` locations."""
         statement = (
-            "SELECT f.id, f.path, f.size, f.mtime_ns, f.ctime_ns, f.inode, b.offset, b.size FROM blocks b "
+            "SELECT f.id, f.path, b.offset, b.size, f.size, f.mtime_ns, f.ctime_ns, f.inode FROM blocks b "
             f"JOIN files f ON f.id = b.file WHERE b.key = ? LIMIT {CANDIDATES}"
         )
-        found: list[list[Place]] = []
-        with self._lock:
-            for digest in digests:
-                rows = self._connection.execute(statement, (_key(digest),))
-                found.append(
-                    [
-                        Place(file, path, Stamp(size, mtime_ns, ctime_ns, inode), offset, length)
-                        for file, path, size, mtime_ns, ctime_ns, inode, offset, length in rows
-                    ]
-                )
-        return found
+        return [
+            [
+                Location(file, path, Stamp(*stamp), offset, size)
+                for file, path, offset, size, *stamp in self._rows(statement, _key(digest))
+            ]
+            for digest in digests
+        ]
 
     def knows(self, path: bytes, stamp: Stamp) -> bool:
-        """Whether the file is indexed as it is now."""
-        with self._lock:
-            row = self._connection.execute(
-                "SELECT size, mtime_ns, ctime_ns, inode FROM files WHERE path = ? AND whole",
-                (path,),
-            ).fetchone()
-        return row is not None and Stamp(*row) == stamp
-
-    def has_path(self, path: bytes) -> bool:
-        """Whether a file of that path is indexed, as it is now or as it was."""
-        with self._lock:
-            return bool(
-                self._connection.execute("SELECT 1 FROM files WHERE path = ?", (path,)).fetchone()
-            )
+        """Whether this version of the file is fully indexed."""
+        statement = "SELECT size, mtime_ns, ctime_ns, inode FROM files WHERE path = ? AND whole"
+        return stamp in self._rows(statement, path)
 
     @property
     def empty(self) -> bool:
-        with self._lock:
-            return self._connection.execute("SELECT 1 FROM blocks LIMIT 1").fetchone() is None
-
-    # Changing --------------------------------------------------------------------------------
+        return not self._rows("SELECT 1 FROM blocks LIMIT 1")
 
     def begin(self, path: bytes, stamp: Stamp) -> int:
-        """A file is being indexed, in place of what was known of its path: its number."""
+        """Start indexing a file, replacing what was known of its path."""
         with self._lock, self._connection:
-            row = self._connection.execute(
-                "SELECT id FROM files WHERE path = ?", (path,)
-            ).fetchone()
-            if row is not None:
-                self._forget(row[0])
+            self.forget(file for (file,) in self._rows("SELECT id FROM files WHERE path = ?", path))
             cursor = self._connection.execute(
                 "INSERT INTO files (path, size, mtime_ns, ctime_ns, inode, used_at, blocks, whole) "
                 "VALUES (?, ?, ?, ?, ?, ?, 0, 0)",
@@ -168,97 +119,63 @@ class BlockIndex:
             return cursor.lastrowid
 
     def add(self, file: int, blocks: Iterable[Block]) -> None:
-        """Some more blocks of it; none where it was forgotten in the meantime."""
+        """Add blocks of *file*, unless it was forgotten meanwhile."""
         rows = [(_key(digest), file, offset, size) for offset, size, digest in blocks]
-        with self._lock, self._connection:
-            known = self._connection.execute(
-                "UPDATE files SET blocks = blocks + ? WHERE id = ?", (len(rows), file)
-            )
-            if known.rowcount:
-                self._connection.executemany(
-                    "INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?)", rows
-                )
+        count = "UPDATE files SET blocks = blocks + ? WHERE id = ?"
+        with self._lock, self._connection as connection:
+            if connection.execute(count, (len(rows), file)).rowcount:
+                connection.executemany("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?)", rows)
 
     def complete(self, file: int) -> None:
-        """All of it is indexed, or as much as is to be."""
-        with self._lock, self._connection:
-            self._connection.execute("UPDATE files SET whole = 1 WHERE id = ?", (file,))
+        self._change("UPDATE files SET whole = 1 WHERE id = ?", [(file,)])
 
     def touch(self, files: Iterable[int]) -> None:
-        """They were of use."""
-        with self._lock, self._connection:
-            self._connection.executemany(
-                "UPDATE files SET used_at = ? WHERE id = ?",
-                [(time.time(), file) for file in files],
-            )
+        """Mark *files* as just used."""
+        self._change("UPDATE files SET used_at = ? WHERE id = ?", [(time.time(), f) for f in files])
 
     def forget(self, files: Iterable[int]) -> None:
-        """They are not what they were."""
         with self._lock, self._connection:
             for file in files:
-                self._forget(file)
+                self._connection.execute("DELETE FROM blocks WHERE file = ?", (file,))
+                self._connection.execute("DELETE FROM files WHERE id = ?", (file,))
 
-    def forget_places(self, places: Iterable[Place]) -> None:
-        """There is something else there."""
-        with self._lock, self._connection:
-            self._connection.executemany(
-                "DELETE FROM blocks WHERE file = ? AND offset = ?",
-                [(place.file, place.offset) for place in places],
-            )
-
-    def _forget(self, file: int) -> None:
-        self._connection.execute("DELETE FROM blocks WHERE file = ?", (file,))
-        self._connection.execute("DELETE FROM files WHERE id = ?", (file,))
+    def forget_blocks(self, locations: Iterable[Location]) -> None:
+        rows = [(location.file, location.offset) for location in locations]
+        self._change("DELETE FROM blocks WHERE file = ? AND offset = ?", rows)
 
     def evict(self) -> bool:
-        """Forget the file that was of no use for longest; whether there was one."""
+        """Forget the least recently used file; returns whether there was one."""
         with self._lock:
-            row = self._connection.execute(
-                "SELECT id FROM files ORDER BY used_at LIMIT 1"
-            ).fetchone()
-            if row is None:
-                return False
-            self.forget([row[0]])
-            self.shrink()
-            return True
+            rows = self._rows("SELECT id FROM files ORDER BY used_at LIMIT 1")
+            self.forget(file for (file,) in rows)
+            self._shrink()
+        return bool(rows)
 
     def oldest(self) -> float:
-        """When the file was of use that was of no use for longest; infinite where there is none."""
-        with self._lock:
-            row = self._connection.execute("SELECT min(used_at) FROM files").fetchone()
-        return float("inf") if row[0] is None else float(row[0])
+        """When the least recently used file was used; infinite if there is none."""
+        [(used_at,)] = self._rows("SELECT min(used_at) FROM files")
+        return float("inf") if used_at is None else float(used_at)
 
     def clear(self) -> None:
         with self._lock, self._connection:
             self._connection.execute("DELETE FROM blocks")
             self._connection.execute("DELETE FROM files")
-        self.shrink()
+        self._shrink()
 
-    def shrink(self) -> None:
-        """Give back to the file system what is not needed any more."""
-        with self._lock:
-            self._connection.execute("PRAGMA incremental_vacuum").fetchall()
-            self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-
-    # Figures ---------------------------------------------------------------------------------
+    def _shrink(self) -> None:
+        """Give free pages back to the file system."""
+        self._rows("PRAGMA incremental_vacuum")
+        self._rows("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def size_bytes(self) -> int:
-        """Of the index itself."""
-        with self._lock:
-            pages = self._connection.execute("PRAGMA page_count").fetchone()[0]
-            free = self._connection.execute("PRAGMA freelist_count").fetchone()[0]
-            size = self._connection.execute("PRAGMA page_size").fetchone()[0]
-        return int((pages - free) * size)
+        pragmas = "pragma_page_count, pragma_freelist_count, pragma_page_size"
+        [(size,)] = self._rows(f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}")
+        return int(size)
 
     def facts(self) -> IndexFacts:
-        with self._lock:
-            tenant = self._connection.execute(
-                "SELECT value FROM facts WHERE name = 'tenant'"
-            ).fetchone()
-            files, blocks, indexed = self._connection.execute(
-                "SELECT count(*), coalesce(sum(blocks), 0), coalesce(sum(size), 0) FROM files"
-            ).fetchone()
-        return IndexFacts(str(tenant[0]), files, blocks, self.size_bytes(), indexed)
+        [(tenant,)] = self._rows("SELECT value FROM facts WHERE name = 'tenant'")
+        [(files, blocks, size)] = self._rows("SELECT count(*), sum(blocks), sum(size) FROM files")
+        return IndexFacts(str(tenant), files, blocks or 0, self.size_bytes(), size or 0)
 
     def close(self) -> None:
         """Harmless when repeated."""
@@ -271,8 +188,7 @@ def open_index(directory: Path, tenant: str, *, sweep: bool = True) -> BlockInde
     way of cutting, is replaced by an empty one.
 
     Args:
-      sweep: Forget files of which a part was indexed; not for those who are not the node, which may
-        be at it.
+      sweep: Forget half-indexed files. Only for the node: a command may run while it indexes.
 
     Raises:
       OSError: the directory cannot be used.
@@ -321,18 +237,15 @@ def _open(path: Path, tenant: str, sweep: bool) -> BlockIndex:
 def remove_index(path: Path) -> None:
     """Raises OSError: it is still there."""
     for end in ("", "-wal", "-shm"):
-        with contextlib.suppress(FileNotFoundError):
-            path.with_name(path.name + end).unlink()
+        path.with_name(path.name + end).unlink(missing_ok=True)
 
 
 def tenant_of(path: Path) -> str | None:
-    """Whose index *path* is; None: of nobody, or it cannot be told."""
+    """The tenant whose index is at *path*; None if it cannot be read, or was renamed."""
     try:
         connection = sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=_BUSY_SECONDS)
-        try:
+        with contextlib.closing(connection):
             row = connection.execute("SELECT value FROM facts WHERE name = 'tenant'").fetchone()
-        finally:
-            connection.close()
     except sqlite3.Error:
         return None
     if row is None or file_name(str(row[0])) != path.name:

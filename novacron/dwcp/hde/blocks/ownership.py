@@ -1,5 +1,4 @@
-"""Whose a file is: a mark on the file itself, in an extended attribute, where it is not the default
-tenant's.
+"""The tenant of a received file, marked in an extended attribute unless it is the default tenant.
 
 Indexes keep tenants apart by their names. The mark keeps them apart also where one overwrites what
 another has received, which is looked at without an index, and where a file came in the place of one
@@ -26,7 +25,7 @@ def mark(descriptor: int, tenant: str) -> None:
 
 
 def mark_of(tenant: str) -> bytes:
-    """What stands on a file of *tenant*: whoever reads it learns no name."""
+    """The mark of *tenant*: a hash, so that it reveals no name."""
     return hashlib.sha256(b"novacron tenant mark" + tenant.encode()).hexdigest()[:32].encode()
 
 
@@ -34,7 +33,7 @@ def is_of(descriptor: int, tenant: str, *, default: str, indexed: bool) -> bool:
     """Whether *tenant* may learn what is in a file.
 
     Args:
-      default: Whose files without a mark are.
+      default: The tenant of files without a mark.
       indexed: It was indexed for *tenant*, which is what is left to go by where the file system
         takes no marks.
     """

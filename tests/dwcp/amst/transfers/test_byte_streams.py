@@ -34,8 +34,8 @@ async def test_what_is_said_in_both_directions_arrives_in_order(
 ) -> None:
     said = os.urandom(3_000_000)
     async with pair(tmp_path, certificates) as nodes:
-        nodes.b.transfers.serve_streams("test.echo", echo_reversed)
-        async with await nodes.a.transfers.open_stream(nodes.b.id, "test.echo") as stream:
+        nodes.b.transfers.streams.register("test.echo", echo_reversed)
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "test.echo") as stream:
             assert (stream.peer, stream.service) == (nodes.b.id, "test.echo")
             await stream.send_all(said)
             await stream.send_eof()
@@ -50,8 +50,8 @@ async def test_a_short_question_is_answered_while_both_ends_stay_open(
             await stream.send_all(data * 2)
 
     async with pair(tmp_path, certificates) as nodes:
-        nodes.b.transfers.serve_streams("double", double)
-        async with await nodes.a.transfers.open_stream(nodes.b.id, "double") as stream:
+        nodes.b.transfers.streams.register("double", double)
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "double") as stream:
             for word in (b"one", b"two"):
                 await stream.send_all(word)
                 assert await stream.receive_some() == word * 2
@@ -69,8 +69,8 @@ async def test_a_stream_that_broke_does_not_look_like_one_that_ended(
             failed.append(exc)
 
     async with pair(tmp_path, certificates) as nodes:
-        nodes.b.transfers.serve_streams("test", wait_for_more)
-        async with await nodes.a.transfers.open_stream(nodes.b.id, "test") as stream:
+        nodes.b.transfers.streams.register("test", wait_for_more)
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "test") as stream:
             await stream.send_all(b"half of what was to be said")
             nodes.wires.lose("the cable was pulled")
             with pytest.raises(trio.BrokenResourceError, match="cable"):
@@ -83,13 +83,13 @@ async def test_a_service_that_nobody_offers_is_refused(
 ) -> None:
     async with pair(tmp_path, certificates) as nodes:
         with pytest.raises(TransferRefusedError, match="no service"):
-            await nodes.a.transfers.open_stream(nodes.b.id, "nobody")
-        nodes.b.transfers.serve_streams("test", echo_reversed)
-        nodes.b.transfers.stop_streams("test")
+            await nodes.a.transfers.streams.open(nodes.b.id, "nobody")
+        nodes.b.transfers.streams.register("test", echo_reversed)
+        nodes.b.transfers.streams.remove("test")
         with pytest.raises(TransferRefusedError, match="no service"):
-            await nodes.a.transfers.open_stream(nodes.b.id, "test")
+            await nodes.a.transfers.streams.open(nodes.b.id, "test")
         with pytest.raises(ValueError, match="no name"):
-            nodes.b.transfers.serve_streams("Not A Name", echo_reversed)
+            nodes.b.transfers.streams.register("Not A Name", echo_reversed)
 
 
 async def test_a_handler_that_fails_ends_its_stream_and_nothing_else(
@@ -99,12 +99,12 @@ async def test_a_handler_that_fails_ends_its_stream_and_nothing_else(
         raise RuntimeError("a bug")
 
     async with pair(tmp_path, certificates) as nodes:
-        nodes.b.transfers.serve_streams("bug", fail)
-        nodes.b.transfers.serve_streams("test.echo", echo_reversed)
-        async with await nodes.a.transfers.open_stream(nodes.b.id, "bug") as stream:
+        nodes.b.transfers.streams.register("bug", fail)
+        nodes.b.transfers.streams.register("test.echo", echo_reversed)
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "bug") as stream:
             assert await read_all(stream) == b""
         assert "a byte stream's handler failed" in caplog.text
-        async with await nodes.a.transfers.open_stream(nodes.b.id, "test.echo") as stream:
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "test.echo") as stream:
             await stream.send_all(b"ab")
             await stream.send_eof()
             assert await read_all(stream) == b"ba"
@@ -114,23 +114,23 @@ async def test_other_nodes_cannot_open_any_number(
     tmp_path: Path, certificates: MakeCertificates
 ) -> None:
     async with pair(tmp_path, certificates) as nodes:
-        nodes.b.transfers.serve_streams("test.echo", echo_reversed)
+        nodes.b.transfers.streams.register("test.echo", echo_reversed)
         streams = [
-            await nodes.a.transfers.open_stream(nodes.b.id, "test.echo", window_bytes=65536)
+            await nodes.a.transfers.streams.open(nodes.b.id, "test.echo", window_bytes=65536)
             for _ in range(MAX_STREAMS)
         ]
         with pytest.raises(TransferLimitError):
-            await nodes.a.transfers.open_stream(nodes.b.id, "test.echo")
+            await nodes.a.transfers.streams.open(nodes.b.id, "test.echo")
         for stream in streams:
             await stream.aclose()
-        await until(lambda: nodes.b.transfers._streams._serving == 0)
-        await (await nodes.a.transfers.open_stream(nodes.b.id, "test.echo")).aclose()
+        await until(lambda: nodes.b.transfers.streams._serving == 0)
+        await (await nodes.a.transfers.streams.open(nodes.b.id, "test.echo")).aclose()
 
 
 async def test_streams_leave_no_descriptor_behind(
     tmp_path: Path, certificates: MakeCertificates, no_leaks: None
 ) -> None:
     async with pair(tmp_path, certificates) as nodes:
-        nodes.b.transfers.serve_streams("test.echo", echo_reversed)
-        async with await nodes.a.transfers.open_stream(nodes.b.id, "test.echo") as stream:
+        nodes.b.transfers.streams.register("test.echo", echo_reversed)
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "test.echo") as stream:
             await stream.send_all(b"x")

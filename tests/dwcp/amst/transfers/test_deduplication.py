@@ -8,20 +8,23 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from novacron.config.schema import HdeSettings
-from novacron.dwcp.amst.transfers import telling
-from novacron.dwcp.amst.transfers.block_messages import AskDedup, Blocks, BlocksHeld, Dedup
+from novacron.dwcp.amst.transfers import outgoing, outgoing_file
+from novacron.dwcp.amst.transfers.client import Client
+from novacron.dwcp.amst.transfers.counters import DEDUPLICATED
+from novacron.dwcp.amst.transfers.messages import AskDedup, Blocks, BlocksHeld, Dedup
+from novacron.dwcp.amst.transfers.outgoing import Outgoing
 from novacron.dwcp.amst.transfers.transfer import Transfer
-from novacron.dwcp.amst.transfers.transfers import ReceiveRequest
+from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.blocks.core import SCHEME
-from novacron.dwcp.hde.blocks.metrics import DEDUPLICATED
 from novacron.errors import NovaCronError
 from novacron.units import MIB
-from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair
+from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, view_of
 from tests.network.authority import Certificates
 
 MakeCertificates = Callable[[int], Certificates]
@@ -52,11 +55,11 @@ async def sent(nodes: Pair, path: Path, to: str = "", **options: Any) -> Transfe
     await transfer.wait()
     assert digest(nodes.b.files / (to or path.name)) == digest(path)
     await nodes.b.wait_indexed()
-    view = transfer.view()
+    view = view_of(transfer)
     assert view.bytes_done == path.stat().st_size
     assert view.bytes_moved + view.bytes_zero + view.bytes_deduplicated <= view.bytes_done
-    other = next(found for found in nodes.b.transfers.transfers() if found.id == transfer.id)
-    assert other.view().bytes_deduplicated == view.bytes_deduplicated
+    other = next(found for found in list(nodes.b.transfers.registry) if found.id == transfer.id)
+    assert view_of(other).bytes_deduplicated == view.bytes_deduplicated
     return transfer
 
 
@@ -65,11 +68,11 @@ async def test_of_a_version_that_was_edited_in_place_only_what_changed_moves(
 ) -> None:
     async with two(tmp_path, certificates) as nodes:
         first = await sent(nodes, image)
-        assert (first.view().bytes_moved, first.view().bytes_deduplicated) == (SIZE, 0)
+        assert (view_of(first).bytes_moved, view_of(first).bytes_deduplicated) == (SIZE, 0)
         with image.open("r+b") as file:
             file.seek(3 * MIB)
             file.write(os.urandom(500))
-        view = (await sent(nodes, image, overwrite=True)).view()
+        view = view_of(await sent(nodes, image, overwrite=True))
         assert 0 < view.bytes_moved <= BESIDE
         assert view.bytes_deduplicated >= SIZE - BESIDE
         assert nodes.b.parts() == nodes.b.journals() == []
@@ -81,7 +84,7 @@ async def test_of_content_that_shifted_only_what_is_new_moves(
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
         image.write_bytes(os.urandom(1000) + image.read_bytes())
-        view = (await sent(nodes, image, overwrite=True)).view()
+        view = view_of(await sent(nodes, image, overwrite=True))
         assert 0 < view.bytes_moved <= BESIDE
 
 
@@ -91,7 +94,7 @@ async def test_a_clone_under_another_name_does_not_move(
     before = DEDUPLICATED.values.get(("sent",), 0)
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
-        view = (await sent(nodes, image, to="vm-2/clone.img")).view()
+        view = view_of(await sent(nodes, image, to="vm-2/clone.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (0, SIZE)
     assert DEDUPLICATED.values[("sent",)] == before + SIZE
 
@@ -101,7 +104,7 @@ async def test_a_file_that_is_overwritten_serves_although_it_was_never_indexed(
 ) -> None:
     async with two(tmp_path, certificates) as nodes:
         (nodes.b.files / image.name).write_bytes(image.read_bytes())
-        view = (await sent(nodes, image, overwrite=True)).view()
+        view = view_of(await sent(nodes, image, overwrite=True))
         assert (view.bytes_moved, view.bytes_deduplicated) == (0, SIZE)
 
 
@@ -116,7 +119,7 @@ async def test_holes_stay_holes_among_blocks_that_are_found(
             file.write(os.urandom(MIB))
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, sparse)
-        view = (await sent(nodes, sparse, to="clone.img")).view()
+        view = view_of(await sent(nodes, sparse, to="clone.img"))
         assert view.bytes_moved == 0
         assert 2 * MIB <= view.bytes_deduplicated < 3 * MIB
         assert view.bytes_zero > 60 * MIB
@@ -129,11 +132,11 @@ async def test_another_tenant_gets_no_hit_whether_it_copies_or_overwrites(
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image, tenant="acme")
         for tenant, to in (("other", "copy.img"), ("", "default.img")):
-            view = (await sent(nodes, image, to=to, tenant=tenant)).view()
+            view = view_of(await sent(nodes, image, to=to, tenant=tenant))
             assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0), tenant
         (nodes.b.files / "copy.img").unlink()
         for tenant in ("", "other", "acme"):
-            view = (await sent(nodes, image, tenant=tenant, overwrite=True)).view()
+            view = view_of(await sent(nodes, image, tenant=tenant, overwrite=True))
             # The default one has default.img still; nobody has anything of what is overwritten,
             # which is another tenant's each time.
             assert view.bytes_deduplicated == (0 if tenant else SIZE), tenant
@@ -145,10 +148,10 @@ async def test_a_file_that_changed_after_it_was_indexed_does_no_harm(
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
         (nodes.b.files / image.name).write_bytes(os.urandom(SIZE))
-        view = (await sent(nodes, image, to="copy.img")).view()
+        view = view_of(await sent(nodes, image, to="copy.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
         (nodes.b.files / "copy.img").unlink()
-        view = (await sent(nodes, image, to="again.img")).view()
+        view = view_of(await sent(nodes, image, to="again.img"))
         assert view.bytes_deduplicated == 0
 
 
@@ -164,14 +167,14 @@ async def test_a_block_that_is_damaged_is_moved_and_the_others_are_not(
             file.seek(2 * MIB)
             file.write(b"damaged!")
         os.utime(arrived, ns=(stamp.st_atime_ns, stamp.st_mtime_ns))
-        library = nodes.b.transfers.blocks
+        library = nodes.b.transfers.context.blocks
         assert library is not None
         with library.index_of("default") as index:
             assert index is not None
             with index._connection as connection:
                 changed = arrived.stat().st_ctime_ns
                 connection.execute("UPDATE files SET ctime_ns = ?", (changed,))
-        view = (await sent(nodes, image, to="copy.img")).view()
+        view = view_of(await sent(nodes, image, to="copy.img"))
         assert 0 < view.bytes_moved <= BESIDE
         assert view.bytes_deduplicated >= SIZE - BESIDE
 
@@ -184,11 +187,11 @@ async def test_what_is_too_small_or_not_to_be_looked_for_moves_whole(
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
         await sent(nodes, small)
-        assert (await sent(nodes, small, to="b.img")).view().bytes_moved == 200 * 1024
-        view = (await sent(nodes, image, to="c.img", dedup="never")).view()
+        assert view_of(await sent(nodes, small, to="b.img")).bytes_moved == 200 * 1024
+        view = view_of(await sent(nodes, image, to="c.img", dedup="never"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
         # Nodes of one host move as fast as they hash.
-        view = (await sent(nodes, image, to="d.img", dedup="auto")).view()
+        view = view_of(await sent(nodes, image, to="d.img", dedup="auto"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
 
@@ -200,15 +203,13 @@ async def test_whoever_has_a_file_sent_here_says_whose_it_is(
         kept.write_bytes(image.read_bytes())
 
         async def receive(path: str, tenant: str, dedup: str = "") -> int:
-            transfer = await nodes.b.transfers.receive(
-                ReceiveRequest(
-                    node=nodes.a.id, paths=("kept.img",), path=path, tenant=tenant, dedup=dedup
-                )
+            transfer = await nodes.b.receive(
+                node=nodes.a.id, paths=("kept.img",), path=path, tenant=tenant, dedup=dedup
             )
             await transfer.wait()
             await nodes.b.wait_indexed()
             assert digest(nodes.b.files / path) == digest(kept)
-            return transfer.view().bytes_deduplicated
+            return view_of(transfer).bytes_deduplicated
 
         assert await receive("1.img", "acme") == 0
         assert await receive("2.img", "other") == 0
@@ -225,13 +226,13 @@ async def test_whoever_sends_decides_whether_it_hashes_for_others(
         await sent(nodes, image)
 
         async def receive(path: str, dedup: str) -> int:
-            transfer = await nodes.b.transfers.receive(
-                ReceiveRequest(node=nodes.a.id, paths=("kept.img",), path=path, dedup=dedup)
+            transfer = await nodes.b.receive(
+                node=nodes.a.id, paths=("kept.img",), path=path, dedup=dedup
             )
             await transfer.wait()
-            return transfer.view().bytes_deduplicated
+            return view_of(transfer).bytes_deduplicated
 
-        library = nodes.a.transfers.blocks
+        library = nodes.a.transfers.context.blocks
         assert library is not None
         for policy, wanted, found in (
             ("never", "always", 0),
@@ -247,12 +248,12 @@ async def test_whoever_sends_decides_whether_it_hashes_for_others(
 async def test_between_hosts_it_is_looked_until_nothing_is_found_for_long(
     tmp_path: Path, certificates: MakeCertificates, image: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(telling, "MAX_BLOCKS", 8)
-    monkeypatch.setattr(telling, "_GIVE_UP_BYTES", 2 * MIB)
+    monkeypatch.setattr(outgoing_file, "MAX_BLOCKS", 8)
+    monkeypatch.setattr(outgoing_file, "_GIVE_UP_BYTES", 2 * MIB)
     new = tmp_path / "new.img"
     new.write_bytes(os.urandom(SIZE))
     async with two(tmp_path, certificates, dedup="auto") as nodes:
-        monkeypatch.setattr(nodes.a.transfers._host.asking, "on_this_host", lambda peer: False)
+        monkeypatch.setattr(Client, "on_this_host", lambda peer: False)
         handler = nodes.b.node.network._handlers["amst.blocks"]
         told = []
 
@@ -262,12 +263,12 @@ async def test_between_hosts_it_is_looked_until_nothing_is_found_for_long(
 
         nodes.b.node.network._handlers["amst.blocks"] = count
         # There is nothing at the receiver to look at, and it is not asked.
-        assert (await sent(nodes, image)).view().bytes_moved == SIZE
+        assert view_of(await sent(nodes, image)).bytes_moved == SIZE
         assert told == []
-        assert (await sent(nodes, image, to="copy.img")).view().bytes_deduplicated == SIZE
+        assert view_of(await sent(nodes, image, to="copy.img")).bytes_deduplicated == SIZE
         all_pages = len(told)
         told.clear()
-        assert (await sent(nodes, new)).view().bytes_moved == SIZE
+        assert view_of(await sent(nodes, new)).bytes_moved == SIZE
         assert 1 <= len(told) < all_pages / 2
 
 
@@ -281,17 +282,17 @@ async def test_a_receiver_that_knows_nothing_of_blocks_gets_everything(
         await sent(nodes, image)
         for method in ("amst.dedup", "amst.blocks"):
             nodes.b.node.network.remove_handler(method)
-        view = (await sent(nodes, image, to="copy.img", tenant="acme")).view()
+        view = view_of(await sent(nodes, image, to="copy.img", tenant="acme"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
 
 async def test_a_sender_that_knows_nothing_of_blocks_is_asked_for_none(
-    tmp_path: Path, certificates: MakeCertificates, image: Path
+    tmp_path: Path, certificates: MakeCertificates, image: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
-        nodes.a.transfers._host.blocks = None
-        view = (await sent(nodes, image, to="copy.img")).view()
+        monkeypatch.setattr(Outgoing, "_agree_on_dedup", AsyncMock(return_value="never"))
+        view = view_of(await sent(nodes, image, to="copy.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
 
@@ -300,8 +301,8 @@ async def test_nodes_that_cut_in_different_ways_move_everything(
 ) -> None:
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
-        monkeypatch.setattr(telling, "SCHEME", SCHEME._replace(number=2))
-        view = (await sent(nodes, image, to="copy.img")).view()
+        monkeypatch.setattr(outgoing, "SCHEME", SCHEME._replace(number=2))
+        view = view_of(await sent(nodes, image, to="copy.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
 
@@ -316,7 +317,7 @@ async def test_a_receiver_that_dies_while_it_fills_goes_on_and_ends_up_right(
     monkeypatch: pytest.MonkeyPatch,
     page: int,
 ) -> None:
-    monkeypatch.setattr(telling, "MAX_BLOCKS", 10)
+    monkeypatch.setattr(outgoing_file, "MAX_BLOCKS", 10)
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
         with image.open("r+b") as file:
@@ -338,7 +339,7 @@ async def test_a_receiver_that_dies_while_it_fills_goes_on_and_ends_up_right(
             await nodes.revive(nodes.b)
 
         nodes.b.node.network._handlers["amst.blocks"] = dies
-        view = (await sent(nodes, image, overwrite=True)).view()
+        view = view_of(await sent(nodes, image, overwrite=True))
         assert died.is_set()
         assert view.bytes_moved <= BESIDE
         assert nodes.b.parts() == nodes.b.journals() == []
@@ -353,7 +354,7 @@ async def test_what_was_filled_is_on_record_and_is_not_looked_for_again(
         nodes.wires.faults.chunk_delay = 0.01
         transfer = await nodes.send(image, to="second.img")
         await nodes.wait_moved(transfer, 4 * CHUNK)
-        found = transfer.view().bytes_deduplicated
+        found = view_of(transfer).bytes_deduplicated
         assert found >= SIZE // 2 - BESIDE
         await nodes.b.die()
         nodes.wires.faults.chunk_delay = 0
@@ -361,7 +362,7 @@ async def test_what_was_filled_is_on_record_and_is_not_looked_for_again(
         await transfer.wait()
         assert digest(nodes.b.files / "second.img") == digest(image)
         # What the second attempt found is no more than what the first had not put on record.
-        assert found <= transfer.view().bytes_deduplicated <= SIZE // 2 + BESIDE
+        assert found <= view_of(transfer).bytes_deduplicated <= SIZE // 2 + BESIDE
 
 
 async def test_a_source_that_changes_after_its_blocks_were_told_is_told_again(
@@ -390,7 +391,7 @@ async def test_a_source_that_changes_after_its_blocks_were_told_is_told_again(
 
 
 def lying(monkeypatch: pytest.MonkeyPatch, change: Callable[[Blocks], Blocks]) -> None:
-    monkeypatch.setattr(telling, "Blocks", lambda *fields: change(Blocks(*fields)))
+    monkeypatch.setattr(outgoing_file, "Blocks", lambda *fields: change(Blocks(*fields)))
 
 
 @pytest.mark.parametrize(
@@ -423,9 +424,9 @@ async def test_a_page_that_cannot_be_is_refused_and_the_node_goes_on(
                 with pytest.raises(NovaCronError):
                     await transfer.wait()
             assert transfer.state != "done"
-            await transfer.cancel()
+            await transfer.control("cancel")
         assert not (nodes.b.files / "copy.img").exists()
-        view = (await sent(nodes, image, to="copy.img")).view()
+        view = view_of(await sent(nodes, image, to="copy.img"))
         assert view.bytes_deduplicated == SIZE
 
 
@@ -443,7 +444,7 @@ async def test_digests_of_what_is_not_there_are_believed_by_nobody(
             return page._replace(digests=bytes(digests))
 
         lying(monkeypatch, forge)
-        view = (await sent(nodes, image, to="copy.img")).view()
+        view = view_of(await sent(nodes, image, to="copy.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
 
@@ -469,17 +470,14 @@ async def test_blocks_are_taken_when_they_were_asked_for_and_at_no_other_time(
         nodes.wires.faults.chunk_delay = 0.05
         transfer = await nodes.send(image, to="copy.img", dedup="never", tenant="acme")
         await nodes.wait_moved(transfer, CHUNK)
-        ask = nodes.a.transfers._host.asking.ask
+        ask = transfer.client.ask
         page = Blocks(transfer.id, 0, 0, SIZE, b"", b"", True)
         for _ in range(200):
-            answer = await ask(nodes.b.id, "amst.blocks", page, BlocksHeld)
-            assert answer.trouble is not None
-            assert answer.trouble.code == "dwcp.message"
-        for tenant in ("", "a\nb", "x" * 1000):
+            with pytest.raises(MessageError, match="nobody asked"):
+                await ask(page, BlocksHeld)
+        for tenant in ("", "a\nb", "a\n", "a b", "x" * 65):
             with pytest.raises(NovaCronError):
                 await ask(
-                    nodes.b.id,
-                    "amst.dedup",
                     AskDedup(transfer.id, tenant, "always", 1, 0),
                     Dedup,
                 )

@@ -13,12 +13,12 @@ import pytest
 import trio
 
 from novacron.dwcp.amst.links.memory import MemoryLink
-from novacron.dwcp.amst.transfers import arriving
-from novacron.dwcp.amst.transfers.receiving import Incoming
+from novacron.dwcp.amst.transfers import incoming_file
+from novacron.dwcp.amst.transfers.incoming import Incoming
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import PeerUnreachableError
 from novacron.network.errors import PeerUnknownError
-from tests.dwcp.amst.pair import CHUNK, OneSide, Pair, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, OneSide, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
 
@@ -28,8 +28,8 @@ MakeCertificates = Callable[[int], Certificates]
 @pytest.fixture(autouse=True)
 def eager_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """A test does not take seconds; everything is recorded soon."""
-    monkeypatch.setattr(arriving, "CHECKPOINT_SECONDS", 0.01)
-    monkeypatch.setattr(arriving, "_LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(incoming_file, "CHECKPOINT_SECONDS", 0.01)
+    monkeypatch.setattr(incoming_file, "_LOOK_SECONDS", 0.01)
 
 
 async def wait_recorded(nodes: Pair, size: int) -> None:
@@ -48,7 +48,7 @@ async def test_a_lost_link_is_made_again_and_only_what_is_missing_moves(
         assert nodes.wires.made == 2
         assert digest(nodes.b.files / "f") == digest(source)
         # A link that ends is no crash: what came is recorded before its files are let go.
-        assert transfer.view().bytes_moved == 60 * CHUNK + 5
+        assert view_of(transfer).bytes_moved == 60 * CHUNK + 5
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
@@ -64,7 +64,7 @@ async def test_a_link_lost_again_and_again_costs_no_byte_and_no_file(
         nodes.wires.faults.lose_after = chooser.randint(1, 10)
         transfer = await nodes.send(root)
         while not transfer.ended:
-            await transfer.wait_changed()
+            await transfer._changes.park()
             if nodes.wires.faults.lose_after is None and nodes.wires.made < 8:
                 nodes.wires.faults.lose_after = chooser.randint(1, 20)
         await transfer.wait()
@@ -84,7 +84,7 @@ async def test_a_link_lost_at_every_single_chunk_in_turn(
             transfer = await nodes.send(source, to=f"at-{chunk}")
             await transfer.wait()
             assert digest(nodes.b.files / f"at-{chunk}") == digest(source)
-            assert transfer.view().bytes_moved == 12 * CHUNK
+            assert view_of(transfer).bytes_moved == 12 * CHUNK
             nodes.wires.lose("the next one begins with a new link")
 
 
@@ -98,13 +98,13 @@ async def test_a_receiver_that_dies_goes_on_from_its_journal(
         await nodes.wait_moved(transfer, 30 * CHUNK)
         await wait_recorded(nodes, 600)
         await nodes.b.die()
-        moved = transfer.progress().moved_bytes
+        moved = transfer.counters.progress().moved_bytes
         nodes.wires.faults.chunk_delay = 0.0
         await nodes.revive(nodes.b)
-        assert [found.state for found in nodes.b.transfers.transfers()] == ["waiting"]
+        assert [found.state for found in list(nodes.b.transfers.registry)] == ["waiting"]
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        again = transfer.view().bytes_moved - 100 * CHUNK
+        again = view_of(transfer).bytes_moved - 100 * CHUNK
         assert 0 <= again < moved
         assert nodes.b.parts() == nodes.b.journals() == []
 
@@ -118,14 +118,14 @@ async def test_no_more_is_sent_again_than_was_not_on_record(
         transfer = await nodes.send(source)
         await nodes.wait_moved(transfer, 40 * CHUNK)
         await nodes.pause(transfer)
-        moved = transfer.progress().moved_bytes
-        (found,) = cast(Incoming, nodes.received()).reception._objects.values()
-        await until(lambda: found.held * CHUNK >= transfer.progress().moved_bytes)
+        moved = transfer.counters.progress().moved_bytes
+        (found,) = cast(Incoming, nodes.received()).reception._files.values()
+        await until(lambda: found.held * CHUNK >= transfer.counters.progress().moved_bytes)
         await nodes.b.die()
         await nodes.revive(nodes.b)
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
-        assert transfer.view().bytes_moved == 100 * CHUNK
+        assert view_of(transfer).bytes_moved == 100 * CHUNK
         assert moved >= 40 * CHUNK
 
 
@@ -140,14 +140,14 @@ async def test_a_sender_that_dies_goes_on_by_itself_when_it_is_back(
         await nodes.a.die()
         received = nodes.received()
         await nodes.wait_state(received, "waiting")
-        assert received.progress().moved_bytes < 80 * CHUNK
+        assert received.counters.progress().moved_bytes < 80 * CHUNK
         nodes.wires.faults.chunk_delay = 0.0
         await nodes.revive(nodes.a)
-        (again,) = nodes.a.transfers.transfers()
+        (again,) = list(nodes.a.transfers.registry)
         assert again.id == transfer.id
         await again.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert received.view().bytes_moved == 80 * CHUNK
+        assert view_of(received).bytes_moved == 80 * CHUNK
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -167,7 +167,7 @@ async def test_both_ends_die_at_any_moment_and_every_file_arrives(
             await side.die()
             await nodes.revive(side)
         nodes.wires.faults.chunk_delay = 0.0
-        (transfer,) = nodes.a.transfers.transfers()
+        (transfer,) = list(nodes.a.transfers.registry)
         if not transfer.ended:
             await transfer.wait()
         assert transfer.state == "done"
@@ -179,7 +179,7 @@ async def test_both_ends_die_at_any_moment_and_every_file_arrives(
 async def test_a_node_that_stops_records_what_came(
     tmp_path: Path, certificates: MakeCertificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(arriving, "CHECKPOINT_SECONDS", 3600)
+    monkeypatch.setattr(incoming_file, "CHECKPOINT_SECONDS", 3600)
     source = random_file(tmp_path / "f", 60 * CHUNK)
     async with pair(tmp_path, certificates) as nodes:
         nodes.wires.faults.chunk_delay = 0.01
@@ -190,10 +190,10 @@ async def test_a_node_that_stops_records_what_came(
         nodes.wires.lose()
         await nodes.revive(nodes.b)
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert transfer.view().bytes_moved == 60 * CHUNK
+        assert view_of(transfer).bytes_moved == 60 * CHUNK
 
 
 async def test_a_part_that_is_not_what_its_journal_says_is_sent_again(
@@ -215,10 +215,10 @@ async def test_a_part_that_is_not_what_its_journal_says_is_sent_again(
             file.write(b"here too")
         await nodes.revive(nodes.b)
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert transfer.view().bytes_moved == 62 * CHUNK
+        assert view_of(transfer).bytes_moved == 62 * CHUNK
 
 
 async def test_a_source_that_is_not_what_was_sent_is_noticed_though_it_says_it_is(
@@ -237,10 +237,10 @@ async def test_a_source_that_is_not_what_was_sent_is_noticed_though_it_says_it_i
             file.write(b"another content")
         os.utime(source, ns=(time_ns, time_ns))
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert transfer.view().bytes_moved == 61 * CHUNK
+        assert view_of(transfer).bytes_moved == 61 * CHUNK
 
 
 async def test_files_that_are_finished_are_not_sent_again(
@@ -252,12 +252,12 @@ async def test_files_that_are_finished_are_not_sent_again(
     async with pair(tmp_path, certificates) as nodes:
         nodes.wires.faults.chunk_delay = 0.005
         transfer = await nodes.send(root)
-        await until(lambda: transfer.files_done >= 5, within=60)
+        await until(lambda: transfer.counters.files_done >= 5, within=60)
         await nodes.b.die()
         await nodes.revive(nodes.b)
         await transfer.wait()
-        assert transfer.view().files_done == 21
-        assert transfer.view().bytes_moved < 40 * CHUNK + 20 * CHUNK
+        assert view_of(transfer).files_done == 21
+        assert view_of(transfer).bytes_moved < 40 * CHUNK + 20 * CHUNK
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
@@ -275,11 +275,11 @@ async def test_files_that_come_and_go_between_two_attempts_do_not_disturb_the_ot
         nodes.wires.lose()
         random_file(root / "a", CHUNK)
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
         for path in root.iterdir():
             assert digest(nodes.b.files / "vm" / path.name) == digest(path)
-        assert transfer.view().bytes_moved == 81 * CHUNK
+        assert view_of(transfer).bytes_moved == 81 * CHUNK
 
 
 async def test_an_interruption_that_lasts_too_long_fails_and_says_how_to_go_on(
@@ -294,15 +294,15 @@ async def test_an_interruption_that_lasts_too_long_fails_and_says_how_to_go_on(
         with pytest.raises(PeerUnreachableError) as caught:
             await transfer.wait()
         assert caught.value.key == "dwcp.amst.retry_for"
-        assert transfer.view().state == "failed"
-        assert "send it again" in transfer.view().remedy
+        assert view_of(transfer).state == "failed"
+        assert "send it again" in view_of(transfer).remedy
         await nodes.revive(nodes.b)
         nodes.wires.faults.chunk_delay = 0.0
         again = await nodes.send(source)
         assert again.id == transfer.id
         await again.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert nodes.received().view().bytes_moved < 30 * CHUNK
+        assert view_of(nodes.received()).bytes_moved < 30 * CHUNK
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
@@ -318,13 +318,13 @@ async def test_what_ended_is_told_of_after_a_restart(
             await failed.wait()
         await nodes.a.die()
         await nodes.revive(nodes.a)
-        views = {view.id: view for view in nodes.a.transfers.list()}
+        views = {view.id: view for view in nodes.a.views()}
         assert views[done.id.hex()].state == "done"
         assert views[done.id.hex()].bytes_done == CHUNK
         assert views[failed.id.hex()].state == "failed"
         assert "there already" in views[failed.id.hex()].why
         with pytest.raises(Exception, match="there already"):
-            await nodes.a.transfers.find(failed.id.hex()).wait()
+            await nodes.a.transfers.registry.find(failed.id.hex()).wait()
 
 
 @pytest.mark.parametrize("killed", [True, False])
@@ -335,7 +335,7 @@ async def test_how_far_a_transfer_is_is_known_after_a_restart(
     killed: bool,
 ) -> None:
     monkeypatch.setattr(
-        "novacron.dwcp.amst.transfers.transfers._KEEP_EVERY", 0.05 if killed else 3600
+        "novacron.dwcp.amst.transfers.transfers._CHECKPOINT_SECONDS", 0.05 if killed else 3600
     )
     source = random_file(tmp_path / "f", 60 * CHUNK)
     async with pair(tmp_path, certificates) as nodes:
@@ -348,13 +348,13 @@ async def test_how_far_a_transfer_is_is_known_after_a_restart(
             await (side.die() if killed else side.stop())
         for side in (nodes.b, nodes.a):
             await nodes.revive(side)
-            (found,) = side.transfers.list()
+            (found,) = side.views()
             assert 30 * CHUNK <= found.bytes_done < found.bytes_total == 60 * CHUNK
         nodes.wires.faults.chunk_delay = 0.0
-        again = nodes.a.transfers.find(transfer.id.hex())
-        await again.resume()
+        again = nodes.a.transfers.registry.find(transfer.id.hex())
+        await again.control("resume")
         await again.wait()
-        assert again.view().bytes_done == 60 * CHUNK
+        assert view_of(again).bytes_done == 60 * CHUNK
 
 
 async def test_a_record_that_cannot_be_read_is_set_aside(
@@ -368,7 +368,7 @@ async def test_a_record_that_cannot_be_read_is_set_aside(
         other = outgoing / ("cd" * 16 + ".json")
         other.write_text(json.dumps({"format": 99}))
         await nodes.revive(nodes.a)
-        assert nodes.a.transfers.list() == []
+        assert nodes.a.views() == []
         assert sorted(os.listdir(outgoing)) == [
             f"{damaged.name}.unreadable",
             f"{other.name}.unreadable",
@@ -393,7 +393,7 @@ async def test_partial_files_that_nobody_continues_are_swept(
             found = path.stat()
             os.utime(path, (found.st_atime - old, found.st_mtime - old))
         await nodes.revive(nodes.b)
-        (swept,) = nodes.b.transfers.transfers()
+        (swept,) = list(nodes.b.transfers.registry)
         await nodes.wait_state(swept, "failed")
         assert nodes.b.parts() == nodes.b.journals() == []
 
@@ -433,7 +433,7 @@ async def test_a_node_that_nobody_can_reach_yet_after_a_restart_is_waited_for(
 
         monkeypatch.setattr(OneSide, "link_to", unknown)
         await nodes.revive(nodes.a)
-        (again,) = nodes.a.transfers.transfers()
+        (again,) = list(nodes.a.transfers.registry)
         await until(lambda: "knows no other yet" in again.why)
         assert not again.ended
         monkeypatch.setattr(OneSide, "link_to", reached)

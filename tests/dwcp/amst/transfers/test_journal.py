@@ -168,7 +168,7 @@ def test_a_journal_about_something_else_is_not_read(
 ) -> None:
     path = tmp_path / "journal"
     path.write_bytes(recorded[0])
-    with pytest.raises(JournalError, match="another object"):
+    with pytest.raises(JournalError, match="another file"):
         open_journal(path, SUBJECT._replace(**change))
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.dwcp.amst.transfers import messages as transfer_messages
-from novacron.dwcp.amst.transfers.asking import BusyError, check, error_of
+from novacron.dwcp.amst.transfers.client import BusyError, error_of
 from novacron.dwcp.amst.transfers.messages import (
     HAVE_CHUNKS,
     MAX_ENTRIES,
@@ -22,8 +22,6 @@ from novacron.dwcp.amst.transfers.messages import (
     EntryState,
     HavePage,
     Trouble,
-    pack,
-    unpack,
 )
 from novacron.dwcp.errors import (
     MessageError,
@@ -31,12 +29,12 @@ from novacron.dwcp.errors import (
     SourceChangedError,
     TransferRefusedError,
 )
-from novacron.dwcp.messages import MAX_BODY_BYTES, Message
+from novacron.dwcp.messages import MAX_BODY_BYTES, Message, pack, unpack
 
 KINDS = [
     kind
     for kind in vars(transfer_messages).values()
-    if isinstance(kind, type) and issubclass(kind, Message) and kind is not Message
+    if isinstance(kind, type) and issubclass(kind, Message) and kind._fields
 ]
 TROUBLE = Trouble(
     "dwcp.no_space", "no room", "5 bytes are free", "free some", "dwcp.amst.directories"
@@ -146,9 +144,7 @@ def test_an_error_is_the_same_kind_on_the_other_side() -> None:
     busy = error_of(Trouble.of(BusyError("full")), "n")
     assert type(busy) is BusyError
     assert busy.retryable
-    with pytest.raises(SourceChangedError):
-        check(Trouble.of(SourceChangedError("it changed")), "n")
-    check(None, "n")
+    assert type(error_of(Trouble.of(SourceChangedError("it changed")), "n")) is SourceChangedError
 
 
 def test_an_error_of_a_newer_version_is_a_permanent_refusal() -> None:

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from novacron.dwcp.amst.transfers import attempt
+from novacron.dwcp.amst.transfers.outgoing_file import OutgoingFile
 from novacron.dwcp.amst.transfers.reception import Reception
 from novacron.dwcp.amst.transfers.sources import Sources
 from novacron.dwcp.errors import DwcpError, ObjectRefusedError
-from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 
 MakeCertificates = Callable[[int], Certificates]
@@ -52,7 +52,7 @@ async def test_a_file_that_says_it_is_larger_than_any_disk_fails_alone(
         transfer = await nodes.send(huge.parent)
         with pytest.raises(ObjectRefusedError, match="1 of 3 files"):
             await transfer.wait()
-        (error,) = transfer.view().errors
+        (error,) = view_of(transfer).errors
         assert (error.path, "are the most" in error.why) == ("vm/huge", True)
         assert digest(nodes.b.files / "vm" / "z") == digest(fine)
 
@@ -61,19 +61,19 @@ async def test_a_file_that_fails_in_a_way_nobody_foresaw_fails_alone(
     tmp_path: Path, certificates: MakeCertificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     odd, fine = random_file(tmp_path / "vm" / "odd", 9), random_file(tmp_path / "vm" / "z", CHUNK)
-    real = attempt.Attempt._find_held
+    real = OutgoingFile._find_held
 
     async def find_held(self: Any, each: Any, *args: Any) -> Any:
-        if each.entry.path == "vm/odd":
+        if self._entry.path == "vm/odd":
             raise OverflowError("too odd")
         return await real(self, each, *args)
 
-    monkeypatch.setattr(attempt.Attempt, "_find_held", find_held)
+    monkeypatch.setattr(OutgoingFile, "_find_held", find_held)
     async with pair(tmp_path, certificates) as nodes:
         transfer = await nodes.send(odd.parent)
         with pytest.raises(ObjectRefusedError, match="1 of 3 files"):
             await transfer.wait()
-        (error,) = transfer.view().errors
+        (error,) = view_of(transfer).errors
         assert error.path == "vm/odd"
         assert "OverflowError: too odd" in error.why
         assert digest(nodes.b.files / "vm" / "z") == digest(fine)
@@ -93,7 +93,7 @@ async def test_a_transfer_that_fails_in_a_way_nobody_foresaw_fails_alone(
             if side == "sender":
                 patched.setattr(Sources, "entries", fail)
             else:
-                patched.setattr(Reception, "take_entries", fail)
+                patched.setattr(Reception, "_accept_entries", fail)
             with pytest.raises(DwcpError, match="not foreseen") as caught:
                 await (await nodes.send(source)).wait()
             assert "OverflowError: too odd" in caught.value.why
@@ -115,7 +115,7 @@ async def test_a_stored_transfer_that_makes_no_sense_fails_alone(
         kept.with_name(f"{odd['id']}.json").write_text(json.dumps(odd))
         nodes.wires.faults.chunk_delay = 0.0
         await nodes.revive(nodes.a)
-        await nodes.a.transfers.find(transfer.id.hex()).wait()
+        await nodes.a.transfers.registry.find(transfer.id.hex()).wait()
         assert digest(nodes.b.files / "f") == digest(source)
         with pytest.raises(DwcpError, match="not foreseen"):
-            await nodes.a.transfers.find(odd["id"]).wait()
+            await nodes.a.transfers.registry.find(odd["id"]).wait()

@@ -249,15 +249,15 @@ def test_a_directory_that_is_made_meanwhile_is_used(ground: Ground) -> None:
 
 def test_entries_go_below_their_place(ground: Ground) -> None:
     with ground.confinement.open_target("into", into=True) as place:
-        with ground.confinement.open_below(place, "sub/dir/file") as below:
+        with place.open_below("sub/dir/file") as below:
             assert below.path == f"{ground.first}/into/sub/dir/file"
             assert os.readlink(f"/proc/self/fd/{below.descriptor}").endswith("into/sub/dir")
-        with ground.confinement.open_below(place, "file") as below:
+        with place.open_below("file") as below:
             assert below.name == "file"
         (ground.first / "into" / "link").symlink_to(ground.outside)
         for path in ("link/x", "../x", "/etc/x", "a//b", "a/./b", "", "a/", "a/../b"):
             with pytest.raises(PathDeniedError):
-                ground.confinement.open_below(place, path)
+                place.open_below(path)
 
 
 AWKWARD = st.sampled_from(

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.amst.transfers.transfer import Transfer
-from novacron.dwcp.amst.transfers.transfers import ReceiveRequest
 from novacron.dwcp.errors import (
     DeadlineError,
     ObjectRefusedError,
@@ -17,16 +16,14 @@ from novacron.dwcp.errors import (
     SourceReadError,
     TransferCancelledError,
 )
-from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 
 MakeCertificates = Callable[[int], Certificates]
 
 
 async def pull(nodes: Pair, *paths: str, to: str, **options: Any) -> Transfer:
-    return await nodes.b.transfers.receive(
-        ReceiveRequest(node=nodes.a.id, paths=paths, path=to, **options)
-    )
+    return await nodes.b.receive(node=nodes.a.id, paths=paths, path=to, **options)
 
 
 async def test_a_file_is_pulled_to_where_the_operator_says(
@@ -37,13 +34,13 @@ async def test_a_file_is_pulled_to_where_the_operator_says(
         transfer = await pull(nodes, "images/disk", to="mine/copy")
         await transfer.wait()
         assert digest(nodes.b.files / "mine" / "copy") == digest(source)
-        view = transfer.view()
+        view = view_of(transfer)
         assert (view.direction, view.role, view.state) == ("receive", "receiver", "done")
         assert view.paths == ["images/disk"]
         assert view.destination == str(nodes.b.files / "mine" / "copy")
-        (other,) = nodes.a.transfers.transfers()
+        (other,) = list(nodes.a.transfers.registry)
         await other.wait()
-        assert other.view().role == "sender"
+        assert view_of(other).role == "sender"
 
 
 async def test_a_directory_and_a_file_are_pulled_together(
@@ -65,7 +62,7 @@ async def test_who_asked_for_a_directory_hears_what_was_left_out(
         (nodes.a.files / "vm" / "link").symlink_to("disk")
         transfer = await pull(nodes, "vm", to="copy")
         await transfer.wait()
-        view = transfer.view()
+        view = view_of(transfer)
         assert view.files_skipped == 1
         assert [(each.path, each.why) for each in view.skipped] == [
             ("vm/link", "it is a symbolic link")
@@ -83,9 +80,9 @@ async def test_only_what_lies_in_the_allowed_directories_is_given_away(
         with pytest.raises(Exception, match=r"cannot (send|read)|not allowed") as caught:
             await transfer.wait()
         assert not isinstance(caught.value, AssertionError)
-        assert transfer.view().state == "failed"
+        assert view_of(transfer).state == "failed"
         assert [found for found in nodes.b.files.rglob("*") if found.is_file()] == []
-        assert nodes.a.transfers.list() == []
+        assert nodes.a.views() == []
 
 
 async def test_what_is_not_there_fails_at_once(
@@ -104,12 +101,12 @@ async def test_a_pull_to_outside_of_the_allowed_directories_needs_to_be_allowed(
     outside.mkdir()
     async with pair(tmp_path, certificates) as nodes:
         source = random_file(nodes.a.files / "f", 3 * CHUNK)
-        assert not nodes.b.transfers.allows(str(outside / "f"))
+        assert not nodes.b.transfers.context.confinement.contains(str(outside / "f"))
         with pytest.raises(PathDeniedError):
             await pull(nodes, "f", to=str(outside / "f"))
         with pytest.raises(PathDeniedError):
             await pull(nodes, "f", to="../f", anywhere=True)
-        assert nodes.b.transfers.list() == []
+        assert nodes.b.views() == []
         transfer = await pull(nodes, "f", to=str(outside / "f"), anywhere=True)
         await transfer.wait()
         assert digest(outside / "f") == digest(source)
@@ -127,7 +124,7 @@ async def test_a_pull_goes_on_after_both_nodes_died(
         await nodes.wait_moved(transfer, 20 * CHUNK)
         await nodes.b.die()
         await nodes.revive(nodes.b)
-        (again,) = nodes.b.transfers.transfers()
+        (again,) = list(nodes.b.transfers.registry)
         assert again.id == transfer.id
         await nodes.wait_moved(again, 10 * CHUNK)
         await nodes.a.die()
@@ -178,10 +175,10 @@ async def test_a_pull_is_cancelled_by_who_asked(
         nodes.wires.faults.chunk_delay = 0.01
         transfer = await pull(nodes, "f", to="copy")
         await nodes.wait_moved(transfer, 10 * CHUNK)
-        await transfer.cancel()
+        await transfer.control("cancel")
         with pytest.raises(TransferCancelledError):
             await transfer.wait()
-        (other,) = nodes.a.transfers.transfers()
+        (other,) = list(nodes.a.transfers.registry)
         await nodes.wait_state(other, "cancelled")
         assert nodes.b.parts() == nodes.b.journals() == []
 

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from novacron.dwcp.amst.transfers.bodies import Bodies
+from novacron.dwcp.amst.transfers.incoming import Incoming
 from novacron.dwcp.amst.transfers.messages import (
     Begin,
     Begun,
@@ -22,10 +23,7 @@ from novacron.dwcp.amst.transfers.messages import (
     FinishObject,
     Outcome,
     Start,
-    pack,
-    unpack,
 )
-from novacron.dwcp.amst.transfers.transfers import SendRequest
 from novacron.dwcp.errors import (
     MessageError,
     ObjectRefusedError,
@@ -35,9 +33,10 @@ from novacron.dwcp.errors import (
     TransferRefusedError,
 )
 from novacron.dwcp.link import Source
+from novacron.dwcp.messages import pack, unpack
 from novacron.errors import NotFoundError
 from novacron.network.errors import RequestFailedError
-from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
 
@@ -57,9 +56,9 @@ async def test_a_file_that_is_there_is_not_overwritten_unless_asked(
         assert f"cannot write {old}: it is there already" in caught.value.why
         assert "--overwrite" in caught.value.remedy
         assert old.read_bytes() == before
-        view = transfer.view()
+        view = view_of(transfer)
         assert [error.path for error in view.errors] == ["f"]
-        received = nodes.received().view()
+        received = view_of(nodes.received())
         assert received.state == "failed"
         again = await nodes.send(source, overwrite=True)
         await again.wait()
@@ -85,7 +84,7 @@ async def test_one_file_that_is_refused_does_not_stop_the_others(
         assert again.id == transfer.id
         await again.wait()
         assert digest(nodes.b.files / "in" / "vm" / "b") == digest(root / "b")
-        assert again.view().bytes_moved == 2 * CHUNK
+        assert view_of(again).bytes_moved == 2 * CHUNK
 
 
 @pytest.mark.parametrize(
@@ -105,7 +104,7 @@ async def test_nothing_is_written_outside_of_the_allowed_directories(
         with pytest.raises((PathDeniedError, ObjectRefusedError)) as caught:
             await transfer.wait()
         assert caught.value.remedy
-        assert transfer.view().state == "failed"
+        assert view_of(transfer).state == "failed"
         assert list(outside.iterdir()) == []
         assert not Path("/etc/f").exists()
         assert nodes.b.parts() == []
@@ -175,7 +174,7 @@ async def test_a_piece_that_changed_on_the_way_is_found_at_the_end(
         again = await nodes.send(source)
         await again.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert again.view().bytes_moved == 10 * CHUNK
+        assert view_of(again).bytes_moved == 10 * CHUNK
 
 
 async def test_a_source_that_changes_meanwhile_is_refused(
@@ -206,7 +205,7 @@ async def test_a_source_that_changes_meanwhile_begins_again_where_that_is_asked(
         random_file(source, 30 * CHUNK)
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert transfer.view().files_done == 1
+        assert view_of(transfer).files_done == 1
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
@@ -223,7 +222,7 @@ async def test_a_source_that_changed_between_two_attempts_is_noticed(
         nodes.wires.lose()
         random_file(source, 40 * CHUNK)
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         if on_change == "restart":
             await transfer.wait()
             assert digest(nodes.b.files / "f") == digest(source)
@@ -248,7 +247,7 @@ async def test_a_finished_file_whose_source_changed_is_sent_again_where_that_is_
         nodes.wires.lose()
         random_file(first, CHUNK + 1)
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
         assert digest(nodes.b.files / "vm" / "a") == digest(first)
         assert digest(nodes.b.files / "vm" / "b") == digest(second)
@@ -276,7 +275,6 @@ async def test_a_source_that_goes_away_fails_alone(
         (("/nowhere/at/all",), SourceReadError, "No such file"),
         (("/dev/null",), SourceInvalidError, "device"),
         (("/",), SourceInvalidError, "it is a directory"),
-        ((), SourceInvalidError, "0 paths"),
     ],
 )
 async def test_what_cannot_be_sent_is_said_at_once(
@@ -287,10 +285,9 @@ async def test_what_cannot_be_sent_is_said_at_once(
     says: str,
 ) -> None:
     async with pair(tmp_path, certificates) as nodes:
-        request = SendRequest(node=nodes.b.id, paths=paths, path="x", recursive=False)
         with pytest.raises(error, match=says):
-            await nodes.a.transfers.send(request)
-        assert nodes.a.transfers.list() == []
+            await nodes.a.send(nodes.b.id, paths, "x", recursive=False)
+        assert nodes.a.views() == []
 
 
 async def test_a_node_that_nobody_knows_is_said_at_once(
@@ -299,10 +296,8 @@ async def test_a_node_that_nobody_knows_is_said_at_once(
     source = random_file(tmp_path / "f", 1)
     async with pair(tmp_path, certificates) as nodes:
         with pytest.raises(NotFoundError):
-            await nodes.a.transfers.send(
-                SendRequest(
-                    node="00000000-0000-4000-8000-00000000ffff", paths=(str(source),), path="f"
-                )
+            await nodes.a.send(
+                node="00000000-0000-4000-8000-00000000ffff", paths=(str(source),), path="f"
             )
 
 
@@ -357,9 +352,9 @@ async def test_another_node_cannot_touch_a_transfer(
         nodes.wires.faults.chunk_delay = 0.01
         transfer = await nodes.send(source)
         await nodes.wait_moved(transfer, CHUNK)
-        service = nodes.b.transfers._answering
+        service = nodes.b.transfers._handlers
         with pytest.raises(Exception, match="does not know the transfer"):
-            service._roster.incoming("00000000-0000-4000-8000-00000000ffff", transfer.id)
+            service._registry.of_peer(Incoming, "00000000-0000-4000-8000-00000000ffff", transfer.id)
         with pytest.raises(TransferRefusedError, match="another one's"):
             service._admit(
                 "00000000-0000-4000-8000-00000000ffff",

@@ -14,7 +14,7 @@ import pytest
 
 from novacron.dwcp.amst.transfers import targets
 from novacron.dwcp.errors import NoSpaceError, TargetWriteError
-from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
 
@@ -39,7 +39,7 @@ async def test_a_receiver_that_is_full_says_so_before_anything_moves(
             await transfer.wait()
         assert str(100 * CHUNK) in caught.value.why
         assert caught.value.remedy
-        assert transfer.view().bytes_moved == 0
+        assert view_of(transfer).bytes_moved == 0
         assert nodes.b.parts() == []
 
 
@@ -76,7 +76,7 @@ async def test_a_disk_that_fills_up_meanwhile_fails_clearly_and_gets_its_room_ba
                 await transfer.wait()
             assert "No space left" in caught.value.why
             assert "free space" in caught.value.remedy
-            assert nodes.received().view().state == "failed"
+            assert view_of(nodes.received()).state == "failed"
             assert digest(other) == kept
             await until(lambda: all(not part.stat().st_blocks for part in small.glob(".*-part")))
             filler.unlink()
@@ -100,7 +100,7 @@ async def test_what_does_not_fit_leaves_the_node_its_reserve(
             with pytest.raises(NoSpaceError) as caught:
                 await transfer.wait()
             assert f"the node keeps {reserve} for itself" in caught.value.why
-            assert (transfer.view().bytes_moved > 0) == sparse
+            assert (view_of(transfer).bytes_moved > 0) == sparse
             found = os.statvfs(small)
             assert found.f_bavail * found.f_frsize > reserve
 

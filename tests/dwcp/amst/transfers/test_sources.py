@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.amst.transfers.paths import Confinement
-from novacron.dwcp.amst.transfers.sources import MAX_SKIPPED, Entry, Sources
+from novacron.dwcp.amst.transfers.sources import MAX_SKIPPED, SourceEntry, Sources
 from novacron.dwcp.errors import (
     PathDeniedError,
     SourceChangedError,
@@ -35,7 +35,7 @@ def tree(tmp_path: Path) -> Path:
     return root
 
 
-def walk(paths: Sequence[str | Path], **options: Any) -> tuple[list[Entry], dict[str, str]]:
+def walk(paths: Sequence[str | Path], **options: Any) -> tuple[list[SourceEntry], dict[str, str]]:
     sources = Sources([str(path) for path in paths], recursive=True, **options)
     try:
         return list(sources.entries()), {skip.path: skip.why for skip in sources.skipped}
@@ -43,7 +43,7 @@ def walk(paths: Sequence[str | Path], **options: Any) -> tuple[list[Entry], dict
         sources.close()
 
 
-def names(entries: list[Entry]) -> list[str]:
+def names(entries: list[SourceEntry]) -> list[str]:
     return [entry.path + ("/" if entry.kind == "dir" else "") for entry in entries]
 
 
@@ -208,24 +208,24 @@ class TestOpening:
         sources.close()
 
     @pytest.fixture
-    def entries(self, sources: Sources) -> dict[str, Entry]:
+    def entries(self, sources: Sources) -> dict[str, SourceEntry]:
         return {entry.path: entry for entry in sources.entries()}
 
-    def test_it_is_what_was_walked(self, sources: Sources, entries: dict[str, Entry]) -> None:
+    def test_it_is_what_was_walked(self, sources: Sources, entries: dict[str, SourceEntry]) -> None:
         with sources.open(entries["vm/b/deeper/y"]) as file:
             assert os.pread(file.descriptor, 10, 0) == b"yy"
             assert not os.get_inheritable(file.descriptor)
             file.check_unchanged()
 
     def test_a_change_before_is_noticed(
-        self, sources: Sources, entries: dict[str, Entry], tree: Path
+        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "a.img").write_bytes(b"b" * 100)
         with pytest.raises(SourceChangedError, match=r"a\.img"):
             sources.open(entries["vm/a.img"])
 
     def test_a_change_meanwhile_is_noticed(
-        self, sources: Sources, entries: dict[str, Entry], tree: Path
+        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         with sources.open(entries["vm/a.img"]) as file:
             with (tree / "a.img").open("ab") as other:
@@ -234,7 +234,7 @@ class TestOpening:
                 file.check_unchanged()
 
     def test_another_file_of_the_same_look_is_noticed(
-        self, sources: Sources, entries: dict[str, Entry], tree: Path
+        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         before = (tree / "a.img").stat()
         (tree / "new").write_bytes(b"b" * 100)
@@ -244,14 +244,14 @@ class TestOpening:
             sources.open(entries["vm/a.img"])
 
     def test_what_is_gone_has_changed(
-        self, sources: Sources, entries: dict[str, Entry], tree: Path
+        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "a.img").unlink()
         with pytest.raises(SourceChangedError):
             sources.open(entries["vm/a.img"])
 
     def test_nothing_that_took_its_place_is_opened(
-        self, sources: Sources, entries: dict[str, Entry], tree: Path
+        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "a.img").rename(tree / "aside")
         for make in (
@@ -268,7 +268,7 @@ class TestOpening:
                 (tree / "a.img").unlink()
 
     def test_a_directory_on_the_way_that_became_a_link_is_not_followed(
-        self, sources: Sources, entries: dict[str, Entry], tree: Path
+        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "b").rename(tree / "c")
         (tree / "b").symlink_to("c")

@@ -13,7 +13,7 @@ from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import DeadlineError, TransferCancelledError
 from novacron.dwcp.pba.service import Pba
-from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
 
@@ -34,14 +34,14 @@ async def test_a_paused_transfer_moves_nothing_until_it_is_resumed(
         nodes.wires.faults.chunk_delay = 0.005
         transfer = await nodes.send(source)
         await nodes.wait_moved(transfer, 10 * CHUNK)
-        await steered(nodes, transfer, by).pause()
+        await steered(nodes, transfer, by).control("pause")
         await nodes.wait_state(transfer, "paused")
         await nodes.wait_state(nodes.received(), "paused")
         assert await nodes.wait_still(transfer) < 60 * CHUNK
-        await steered(nodes, transfer, by).resume()
+        await steered(nodes, transfer, by).control("resume")
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        assert transfer.view().bytes_moved == 60 * CHUNK
+        assert view_of(transfer).bytes_moved == 60 * CHUNK
 
 
 async def test_a_paused_transfer_is_still_paused_after_a_restart_and_a_lost_link(
@@ -52,16 +52,16 @@ async def test_a_paused_transfer_is_still_paused_after_a_restart_and_a_lost_link
         nodes.wires.faults.chunk_delay = 0.005
         transfer = await nodes.send(source)
         await nodes.wait_moved(transfer, 10 * CHUNK)
-        await transfer.pause()
+        await transfer.control("pause")
         nodes.wires.lose()
         await nodes.a.die()
         await nodes.revive(nodes.a)
-        (again,) = nodes.a.transfers.transfers()
+        (again,) = list(nodes.a.transfers.registry)
         await nodes.wait_state(again, "paused")
         made = nodes.wires.made
         await trio.sleep(0.1)
         assert nodes.wires.made == made
-        await again.resume()
+        await again.control("resume")
         await again.wait()
         assert digest(nodes.b.files / "f") == digest(source)
 
@@ -79,12 +79,12 @@ async def test_a_cancelled_transfer_leaves_nothing_behind(
         await nodes.wait_moved(transfer, 20 * CHUNK)
         received = nodes.received()
         assert nodes.b.parts()
-        await steered(nodes, transfer, by).cancel()
+        await steered(nodes, transfer, by).control("cancel")
         with pytest.raises(TransferCancelledError):
             await transfer.wait()
         with pytest.raises(TransferCancelledError):
             await received.wait()
-        assert transfer.view().state == received.view().state == "cancelled"
+        assert view_of(transfer).state == view_of(received).state == "cancelled"
         assert nodes.b.parts() == nodes.b.journals() == []
         assert [path for path in nodes.b.files.rglob("*") if path.is_file()] == []
 
@@ -100,13 +100,13 @@ async def test_a_transfer_is_cancelled_at_the_receiver_while_the_sender_is_away(
         await nodes.a.die()
         received = nodes.received()
         await nodes.wait_state(received, "waiting")
-        await received.cancel()
+        await received.control("cancel")
         assert nodes.b.parts() == []
         # Also where the receiver was restarted in between, the sender is not let in again.
         await nodes.b.die()
         await nodes.revive(nodes.b)
         await nodes.revive(nodes.a)
-        (again,) = nodes.a.transfers.transfers()
+        (again,) = list(nodes.a.transfers.registry)
         with pytest.raises(TransferCancelledError, match="at the receiver"):
             await again.wait()
         assert nodes.b.parts() == []
@@ -124,7 +124,7 @@ async def test_a_failed_transfer_is_cancelled_to_remove_what_is_partial(
             await transfer.wait()
         await nodes.wait_state(nodes.received(), "failed")
         assert nodes.b.parts()
-        await transfer.cancel()
+        await transfer.control("cancel")
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
@@ -137,16 +137,16 @@ async def test_a_deadline_ends_a_transfer_and_what_came_is_kept(
         transfer = await nodes.send(source, deadline_seconds=2.0)
         with pytest.raises(DeadlineError, match="deadline"):
             await transfer.wait()
-        moved = transfer.view().bytes_moved
+        moved = view_of(transfer).bytes_moved
         assert 0 < moved < 60 * CHUNK
-        assert transfer.view().state == "failed"
+        assert view_of(transfer).state == "failed"
         await nodes.wait_state(nodes.received(), "failed")
-        assert "deadline" in nodes.received().view().why
+        assert "deadline" in view_of(nodes.received()).why
         nodes.wires.faults.chunk_delay = 0.0
         again = await nodes.send(source)
         assert again.id == transfer.id
         await again.wait()
-        assert again.view().bytes_moved <= 60 * CHUNK - moved + CHUNK
+        assert view_of(again).bytes_moved <= 60 * CHUNK - moved + CHUNK
         assert digest(nodes.b.files / "f") == digest(source)
 
 
@@ -158,11 +158,11 @@ async def test_a_limit_holds_the_transfer_back_and_is_lifted(
     async with pair(tmp_path, certificates) as nodes:
         transfer = await nodes.send(source, limit_bps=CHUNK)  # a chunk a second
         await nodes.wait_moved(transfer, CHUNK)
-        assert transfer.view().limit_bps == CHUNK
+        assert view_of(transfer).limit_bps == CHUNK
         await trio.sleep(0.2)
-        assert transfer.progress().moved_bytes < 50 * CHUNK
-        await steered(nodes, transfer, by).limit(0)
-        await until(lambda: transfer.limit_bps == 0)
+        assert transfer.counters.progress().moved_bytes < 50 * CHUNK
+        await steered(nodes, transfer, by).control("limit", 0)
+        await until(lambda: transfer.options.limit_bps == 0)
         await transfer.wait()
         assert digest(nodes.b.files / "f") == digest(source)
 
@@ -178,8 +178,8 @@ async def test_a_limit_holds_for_small_files_together(
         await nodes.wait_moved(transfer, 2000)
         await trio.sleep(0.3)
         # A file takes two seconds; without a limit all would have been there.
-        assert transfer.progress().moved_bytes <= 20_000
-        await transfer.cancel()
+        assert transfer.counters.progress().moved_bytes <= 20_000
+        await transfer.control("cancel")
 
 
 async def test_a_cancelled_transfer_that_never_reached_the_receiver_just_ends(
@@ -189,9 +189,9 @@ async def test_a_cancelled_transfer_that_never_reached_the_receiver_just_ends(
     async with pair(tmp_path, certificates) as nodes:
         await nodes.b.die()
         transfer = await nodes.send(source)
-        await until(lambda: "takes no transfers" in transfer.view().why)
-        await transfer.cancel()
-        assert transfer.view().state == "cancelled"
+        await until(lambda: "takes no transfers" in view_of(transfer).why)
+        await transfer.control("cancel")
+        assert view_of(transfer).state == "cancelled"
         await nodes.revive(nodes.b)
 
 
@@ -202,13 +202,16 @@ async def test_a_floor_holds_others_back_and_leaves_their_own_limit_alone(
         nodes.wires.faults.chunk_delay = 0.2
         link = nodes.wires.link_of(nodes.a.id)
         pba = Pba(
-            DataDirectory(tmp_path), DwcpSettings, lambda: [link], nodes.a.transfers.transfers
+            DataDirectory(tmp_path),
+            DwcpSettings,
+            lambda: [link],
+            lambda: list(nodes.a.transfers.registry),
         )
         nursery.start_soon(pba.run)
         other = await nodes.send(random_file(tmp_path / "f", 200 * CHUNK), limit_bps=10**8)
         floored = await nodes.send(random_file(tmp_path / "g", 200 * CHUNK), floor_bps=10**8)
-        await until(lambda: other.allowed_bps < 10**8)
-        assert (other.view().limit_bps, floored.allowed_bps) == (10**8, 0)
-        await floored.cancel()
-        await until(lambda: other.allowed_bps == 10**8)
+        await until(lambda: other.throttle.allowed_bps < 10**8)
+        assert (view_of(other).limit_bps, floored.throttle.allowed_bps) == (10**8, 0)
+        await floored.control("cancel")
+        await until(lambda: other.throttle.allowed_bps == 10**8)
         nursery.cancel_scope.cancel()

@@ -4,52 +4,55 @@ import json
 import os
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from novacron.dwcp.amst.transfers.counters import Totals
+from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.store import (
     KEPT_ENDED,
-    IncomingRecord,
     IncomingStore,
     Ledger,
-    OutgoingRecord,
     OutgoingStore,
+    TransferRecord,
 )
 from novacron.dwcp.hde.report import Coded, CodingReport, StageSeconds
 
 ID = "0123456789abcdef" * 2
 
 
-def outgoing(number: int = 0, *, ended: bool = False) -> OutgoingRecord:
-    return OutgoingRecord(
-        id=f"{number:032x}",
-        peer="node",
-        paths=["/a", "/ü"],
-        path="b",
-        priority="normal",
-        limit_bps=0,
-        overwrite=False,
-        on_change="refuse",
-        recursive=True,
+# As the last release wrote them.
+OUTGOING = json.loads("""{"format": 1, "id": "0123456789abcdef0123456789abcdef", "peer": "node",
+"paths": ["/a"], "path": "b", "priority": "urgent", "limit_bps": 9, "overwrite": true,
+"on_change": "restart", "recursive": false, "chunk_bytes": 65536, "created_at": 1.5, "pulled": true,
+"confined": true, "deadline_at": 9.5, "paused": true, "state": "paused", "why": "w", "remedy": "r",
+"started_at": 2.5, "finished_at": null, "destination": "/b", "files_total": 3, "files_done": 2,
+"bytes_total": 90, "bytes_done": 80, "bytes_moved": 70, "bytes_zero": 6, "bytes_resent": 5,
+"wire_bytes": 77, "files_skipped": 1, "codec": "lz4", "coding": {}, "tenant": "acme",
+"dedup": "always", "bytes_deduplicated": 4, "floor_bps": 8}""")
+INCOMING = json.loads("""{"format": 1, "id": "0123456789abcdef0123456789abcdef", "peer": "node",
+"path": "x", "into": true, "overwrite": true, "on_change": "restart", "priority": "urgent",
+"created_at": 1.5, "prefix": "", "root": "/srv", "paths": ["a"], "recursive": false, "limit_bps": 9,
+"deadline_at": 9.5, "state": "failed", "why": "w", "remedy": "r", "started_at": 2.5, "finished_at": 3.5,
+"files_total": 3, "bytes_total": 90, "files_done": 2, "bytes_done": 80, "tenant": "acme",
+"dedup": "never", "again": true}""")
+
+
+def outgoing(number: int = 0, *, ended: bool = False) -> TransferRecord:
+    return TransferRecord(
+        f"{number:032x}",
+        "node",
+        1000.5 + number,
+        TransferOptions(["/a", "/ü"], "b"),
         chunk_bytes=65536,
-        created_at=1000.5 + number,
         state="done" if ended else "moving",
         finished_at=2000.0 if ended else None,
     )
 
 
-def incoming(id: str = ID) -> IncomingRecord:
-    return IncomingRecord(
-        id=id,
-        peer="node",
-        path="x",
-        into=False,
-        overwrite=True,
-        on_change="restart",
-        priority="urgent",
-        created_at=5.0,
-        prefix="x",
-    )
+def incoming() -> TransferRecord:
+    return TransferRecord(ID, "node", 5.0, TransferOptions([], "x", overwrite=True), prefix="x")
 
 
 def test_what_is_saved_is_loaded_the_oldest_first(tmp_path: Path) -> None:
@@ -85,15 +88,15 @@ def test_of_what_is_over_only_the_last_are_kept(tmp_path: Path) -> None:
         b"{}",
         b'{"format": 1}',
         b"[" * 5000,
-        json.dumps({"format": 2, **outgoing()._asdict()}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "paths": "abc"}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "paths": [1]}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "created_at": None}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "id": "no id"}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "state": "flying"}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "priority": "high"}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "created_at": float("nan")}).encode(),
-        json.dumps({"format": 1, **outgoing()._asdict(), "limit_bps": -1}).encode(),
+        json.dumps({**OUTGOING, "format": 2}).encode(),
+        json.dumps({**OUTGOING, "paths": "abc"}).encode(),
+        json.dumps({**OUTGOING, "paths": [1]}).encode(),
+        json.dumps({**OUTGOING, "created_at": None}).encode(),
+        json.dumps({**OUTGOING, "id": "no id"}).encode(),
+        json.dumps({**OUTGOING, "state": "flying"}).encode(),
+        json.dumps({**OUTGOING, "priority": "high"}).encode(),
+        json.dumps({**OUTGOING, "created_at": float("nan")}).encode(),
+        json.dumps({**OUTGOING, "limit_bps": -1}).encode(),
     ],
 )
 def test_a_damaged_record_is_set_aside_and_the_others_are_read(
@@ -107,10 +110,18 @@ def test_a_damaged_record_is_set_aside_and_the_others_are_read(
     assert store.load() == [outgoing(1)]
 
 
-def test_a_record_with_a_field_of_a_newer_release_is_read(tmp_path: Path) -> None:
-    newer = json.dumps({"format": 1, **outgoing()._asdict(), "newer": 1})
-    (tmp_path / f"{outgoing().id}.json").write_text(newer)
-    assert OutgoingStore(tmp_path).load() == [outgoing()]
+@pytest.mark.parametrize(
+    ("kind", "name", "fields"),
+    [(OutgoingStore, f"{ID}.json", OUTGOING), (IncomingStore, f"{ID}/transfer.json", INCOMING)],
+)
+def test_records_of_other_releases_are_read_and_written_with_the_same_keys(
+    tmp_path: Path, kind: Any, name: str, fields: dict[str, Any]
+) -> None:
+    (tmp_path / ID).mkdir()
+    (tmp_path / name).write_text(json.dumps({**fields, "newer": 1}))
+    [record] = kind(tmp_path).load()
+    kind(tmp_path).save(record)
+    assert json.loads((tmp_path / name).read_text()) == fields
 
 
 def test_an_incoming_record_lies_in_its_own_directory(tmp_path: Path) -> None:
@@ -195,7 +206,7 @@ def test_a_line_that_is_nonsense_is_skipped(tmp_path: Path) -> None:
     )
     ledger = Ledger(tmp_path)
     assert ledger.opened == {"a": "00"}
-    assert ledger.finished == {}
+    assert ledger._finished == set()
 
 
 REPORT = CodingReport(zstd=Coded(2, 200, 50), cpu_seconds=StageSeconds(encode=0.5))
@@ -203,10 +214,11 @@ REPORT = CodingReport(zstd=Coded(2, 200, 50), cpu_seconds=StageSeconds(encode=0.
 
 def test_how_a_transfer_was_encoded_is_kept(tmp_path: Path) -> None:
     store = OutgoingStore(tmp_path)
-    store.save(outgoing(1)._replace(codec="zstd:-3", coding=REPORT.as_json()))
+    options = TransferOptions(["/a"], "b", codec="zstd:-3")
+    store.save(outgoing(1)._replace(options=options, totals=Totals(coding=REPORT.as_json())))
     (loaded,) = store.load()
-    assert loaded.codec == "zstd:-3"
-    assert CodingReport.of_json(loaded.coding) == REPORT
+    assert loaded.options.codec == "zstd:-3"
+    assert CodingReport.of_json(loaded.totals.coding) == REPORT
 
 
 @pytest.mark.parametrize(
@@ -216,7 +228,7 @@ def test_a_record_with_an_account_that_is_none_is_set_aside(
     name: str, value: object, tmp_path: Path
 ) -> None:
     store = OutgoingStore(tmp_path)
-    store.save(outgoing(1)._replace(**{name: value}))
+    (tmp_path / f"{ID}.json").write_text(json.dumps({**OUTGOING, name: value}))
     assert store.load() == []
     assert [path.suffix for path in tmp_path.iterdir()] == [".unreadable"]
 
@@ -229,4 +241,4 @@ def test_a_record_of_a_version_without_codecs_is_taken(tmp_path: Path) -> None:
     del document["codec"], document["coding"]
     path.write_text(json.dumps(document))
     (loaded,) = store.load()
-    assert (loaded.codec, loaded.coding) == ("", {})
+    assert (loaded.options.codec, loaded.totals.coding) == ("", {})

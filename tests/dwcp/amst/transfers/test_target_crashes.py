@@ -18,7 +18,7 @@ import pytest
 from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
 from novacron.dwcp.amst.transfers.paths import Confinement
-from novacron.dwcp.amst.transfers.targets import PartFile, create_part, is_finished, open_part
+from novacron.dwcp.amst.transfers.targets import PartFile, create_part, found_at, open_part
 from novacron.dwcp.chunks import wrong_chunks
 from novacron.dwcp.errors import JournalError
 from tests.boot.crash_disk import VARIANTS, CrashDisk, read_tree, write_tree
@@ -68,7 +68,7 @@ def receive(root: Path, overwrite: bool) -> str:
         try:
             part = open_part(place, TRANSFER, len(CONTENT))
             if part is None:
-                if is_finished(place, len(CONTENT), TIME):
+                if found_at(place) == (len(CONTENT), TIME):
                     return f"finished with {found}"
                 # Whatever the journal says is gone with the part file.
                 journal.close()
@@ -82,7 +82,7 @@ def receive(root: Path, overwrite: bool) -> str:
                         journal.leaves[chunk] == LEAVES[chunk]
                         for chunk in range(run[0], run[0] + run[1])
                     )
-                part.clear(bytes(journal.bits), CHUNK)
+                part.clear(runs.missing_runs(journal.bits, 0, SUBJECT.chunks), CHUNK)
                 receive_rest(part, journal, last=overwrite)
                 part.finish(0o640, TIME, overwrite=overwrite)
         finally:

@@ -11,17 +11,16 @@ from zlib import crc32
 
 import pytest
 
-from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers.journal import Subject, create_journal, open_journal
 from novacron.dwcp.amst.transfers.paths import Confinement, Place
 from novacron.dwcp.amst.transfers.targets import (
     PartFile,
-    check_space,
+    Reserve,
     create_directory,
     create_part,
     finish_directory,
+    found_at,
     is_directory,
-    is_finished,
     open_part,
     part_name,
     remove_part,
@@ -76,8 +75,7 @@ def test_the_whole_file_gets_its_name_mode_and_time(
     assert (tmp_path / "disk").read_bytes() == b"whole"
     assert (stat.S_IMODE(found.st_mode), found.st_mtime_ns) == (0o750, TIME)
     assert found.st_nlink == 1
-    assert is_finished(place, 5, TIME)
-    assert not is_finished(place, 6, TIME)
+    assert found_at(place) == (5, TIME)
 
 
 def test_what_is_there_is_overwritten_only_when_asked(place: Place, tmp_path: Path) -> None:
@@ -208,7 +206,7 @@ def test_clearing_keeps_what_is_held_and_nothing_else(place: Place) -> None:
         write(part, b"g" * 5000, 3 * CHUNK - 1000)
         write(part, b"g" * 10, 6 * CHUNK + 7)
         write(part, b"g" * 50, size - 50)
-        part.clear(bytes(runs.bits_of([(2, 1)], 10)), CHUNK)
+        part.clear([(0, 2), (3, 7)], CHUNK)
         found = os.pread(part.descriptor, size, 0)
         held = b"h" * (CHUNK - 1000) + b"g" * 1000
         assert found == bytes(2 * CHUNK) + held + bytes(size - 3 * CHUNK)
@@ -220,7 +218,7 @@ def test_a_part_file_of_another_size_is_made_to_fit(place: Place, tmp_path: Path
     (tmp_path / PART).write_bytes(b"x" * 10)
     part = open_part(place, TRANSFER, 7)
     assert part is not None
-    part.clear(b"\0", CHUNK)
+    part.clear([(0, 8)], CHUNK)
     part.close()
     assert (tmp_path / PART).read_bytes() == bytes(7)
 
@@ -284,9 +282,9 @@ def test_a_full_disk_says_what_to_do(place: Place) -> None:
 
 
 def test_space_is_looked_at_beforehand(place: Place) -> None:
-    check_space(place, 1)
+    Reserve(Path("/"), 0).check(place, 1)
     with pytest.raises(NoSpaceError, match=r"\d+ bytes are to come, and its file system has \d+"):
-        check_space(place, 1 << 62)
+        Reserve(Path("/"), 0).check(place, 1 << 62)
 
 
 def test_directories_are_made_and_finished(tmp_path: Path) -> None:

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+import trio
 
-from novacron.dwcp.amst.transfers.transfer import TRANSFER_BYTES, TRANSFERS
-from novacron.dwcp.amst.transfers.transfers import ReceiveRequest, SendRequest
+from novacron.dwcp.amst.transfers.counters import TRANSFER_BYTES
+from novacron.dwcp.amst.transfers.transfer import TRANSFERS
 from novacron.dwcp.errors import TransferUnknownError
 from novacron.network.session import PeerSession
-from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 
 MakeCertificates = Callable[[int], Certificates]
@@ -32,11 +33,11 @@ async def test_a_file_arrives_with_its_content_mode_and_time(
         found = arrived.stat()
         assert found.st_mode & 0o777 == 0o640
         assert found.st_mtime_ns == 1_600_000_000_123_456_789
-        view = transfer.view()
+        view = view_of(transfer)
         assert (view.state, view.files_done, view.bytes_done) == ("done", 1, 5 * CHUNK + 17)
         assert view.bytes_moved == 5 * CHUNK + 17
         assert view.destination == str(arrived)
-        other = nodes.received().view()
+        other = view_of(nodes.received())
         assert (other.role, other.state, other.bytes_done) == ("receiver", "done", 5 * CHUNK + 17)
         assert nodes.b.parts() == nodes.b.journals() == []
 
@@ -56,7 +57,7 @@ async def test_holes_stay_holes_and_cross_nothing(
         arrived = nodes.b.files / "sparse.img"
         assert digest(arrived) == digest(source)
         assert arrived.stat().st_blocks * 512 < 4 * CHUNK
-        view = transfer.view()
+        view = view_of(transfer)
         assert view.bytes_moved == CHUNK
         assert view.bytes_zero == size - CHUNK
         assert view.bytes_done == size
@@ -106,7 +107,7 @@ async def test_a_directory_arrives_under_a_new_name_or_in_one_that_is_there(
         found = (copy / "deep").stat()
         assert found.st_mode & 0o777 == 0o750
         assert found.st_mtime_ns == 1_500_000_000_000_000_007
-        assert first.view().files_total == first.view().files_done == 7
+        assert view_of(first).files_total == view_of(first).files_done == 7
         # As cp -r does: now it is there.
         second = await nodes.send(source, to="copy")
         await second.wait()
@@ -144,9 +145,7 @@ async def test_what_has_no_name_goes_into_the_destination(
     source = make_tree(tmp_path / "vm")
     (source / "x").mkdir()
     async with pair(tmp_path, certificates) as nodes:
-        transfer = await nodes.a.transfers.send(
-            SendRequest(node=nodes.b.id, paths=(f"{tmp_path}/{path}",), path="here")
-        )
+        transfer = await nodes.a.send(node=nodes.b.id, paths=(f"{tmp_path}/{path}",), path="here")
         await transfer.wait()
         assert contents(nodes.b.files / "here") == contents(source)
 
@@ -179,7 +178,7 @@ async def test_many_small_files_take_few_messages(
         transfer = await nodes.send(tmp_path / "many")
         await transfer.wait()
         assert contents(nodes.b.files / "many") == contents(tmp_path / "many")
-        assert transfer.view().files_done == count + 8
+        assert view_of(transfer).files_done == count + 8
         assert nodes.b.parts() == nodes.b.journals() == []
     assert asked.count("amst.entries") < count / 10
     assert asked.count("amst.finish") < count / 2
@@ -203,8 +202,8 @@ async def test_of_a_tree_that_is_sent_again_only_what_changed_moves(
         (root / "same").chmod(0o600)
         again = await nodes.send(root, to="./", overwrite=True)
         await again.wait()
-        assert again.view().bytes_moved == 20 * CHUNK
-        assert again.view().bytes_done == 30 * CHUNK
+        assert view_of(again).bytes_moved == 20 * CHUNK
+        assert view_of(again).bytes_done == 30 * CHUNK
         assert contents(nodes.b.files / "vm") == contents(root)
         assert (nodes.b.files / "vm" / "same").stat().st_mode & 0o777 == 0o600
 
@@ -216,9 +215,7 @@ async def test_a_hundred_paths_are_sent_and_asked_for_at_once(
         names = [f"{number:03}" for number in range(100)]
         paths = [random_file(nodes.a.files / name, 3) for name in names]
         await (await nodes.send(*paths, to="sent/")).wait()
-        asked = await nodes.b.transfers.receive(
-            ReceiveRequest(node=nodes.a.id, paths=tuple(names), path="received/")
-        )
+        asked = await nodes.b.receive(node=nodes.a.id, paths=tuple(names), path="received/")
         await asked.wait()
         for arrived in ("sent", "received"):
             assert sorted(os.listdir(nodes.b.files / arrived)) == names
@@ -231,11 +228,7 @@ async def test_several_transfers_share_one_link(
     back = random_file(tmp_path / "back", 4 * CHUNK)
     async with pair(tmp_path, certificates) as nodes:
         transfers = [await nodes.send(source) for source in sources]
-        transfers.append(
-            await nodes.b.transfers.send(
-                SendRequest(node=nodes.a.id, paths=(str(back),), path="back")
-            )
-        )
+        transfers.append(await nodes.b.send(node=nodes.a.id, paths=(str(back),), path="back"))
         for transfer in transfers:
             await transfer.wait()
         for source in sources:
@@ -251,10 +244,10 @@ async def test_a_transfer_is_found_by_the_beginning_of_its_id(
         transfer = await nodes.send(random_file(tmp_path / "f", 1))
         await transfer.wait()
         service = nodes.a.transfers
-        assert service.find(transfer.id.hex()[:4].upper()) is transfer
+        assert service.registry.find(transfer.id.hex()[:4].upper()) is transfer
         with pytest.raises(TransferUnknownError, match="no transfer"):
-            service.find(transfer.id.hex()[:3])
-        assert [view.id for view in service.list()] == [transfer.id.hex()]
+            service.registry.find(transfer.id.hex()[:3])
+        assert [view.id for view in nodes.a.views()] == [transfer.id.hex()]
 
 
 async def test_a_watcher_sees_the_state_change_and_bytes_move(
@@ -266,9 +259,9 @@ async def test_a_watcher_sees_the_state_change_and_bytes_move(
         transfer = await nodes.send(source)
         seen = []
         while not transfer.ended:
-            await transfer.wait_changed()
-            seen.append(transfer.view())
-        await transfer.wait_changed()  # at once, when it is over
+            with trio.move_on_after(0.1):
+                await transfer._changes.park()
+            seen.append(view_of(transfer))
         assert {"connecting", "moving", "finishing", "done"} <= {view.state for view in seen}
         moving = [view for view in seen if view.state == "moving" and view.bytes_moved]
         assert moving

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from novacron.dwcp.errors import DeadlineError, DwcpError, ObjectRefusedError
-from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file
+from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 
 MakeCertificates = Callable[[int], Certificates]
@@ -36,10 +36,10 @@ async def test_what_leaves_the_content_as_it_is_interrupts_nothing(
         (tmp_path / "copy").chmod(0o600)
         (tmp_path / "copy").rename(source)
         nodes.wires.faults.chunk_delay = 0.0
-        await transfer.resume()
+        await transfer.control("resume")
         await transfer.wait()
         assert digest(nodes.b.files / "f") == content
-        assert transfer.view().bytes_moved < 70 * CHUNK
+        assert view_of(transfer).bytes_moved < 70 * CHUNK
 
 
 @pytest.mark.parametrize("receiver_hears_of_it", [True, False])

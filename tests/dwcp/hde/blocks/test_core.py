@@ -19,7 +19,6 @@ from novacron.dwcp.hde.blocks.core import (
     Chunk,
     Coverage,
     Tally,
-    fault_of_tenant,
     pack_places,
     pieces,
     unpack_blocks,
@@ -164,9 +163,3 @@ def test_a_sender_forgets_parts_past_its_limit_and_no_whole_chunk(
     tally.finish(10 * CHUNK)
     assert tally.ranges(bytes(2)) == [(0, 500), (1000, 500), (2000, 500)]
     assert tally.whole_bytes(b"\xff\x03") == CHUNK
-
-
-@pytest.mark.parametrize("name", ["", "a\0b", "a\nb", "\ud800", "x" * 129, "ü" * 65])
-def test_a_tenant_needs_a_name_that_can_be_printed(name: str) -> None:
-    assert fault_of_tenant(name)
-    assert not fault_of_tenant("acme-1")

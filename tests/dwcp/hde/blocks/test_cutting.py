@@ -14,8 +14,9 @@ from zlib import crc32
 import pytest
 
 from novacron.dwcp import runs
+from novacron.dwcp.chunks import extents, take
 from novacron.dwcp.hde.blocks.core import SCHEME, Block
-from novacron.dwcp.hde.blocks.cutting import Checksums, blocks_of, extents, find_cut, take
+from novacron.dwcp.hde.blocks.cutting import Checksums, blocks_of, find_cut
 from novacron.units import MIB
 
 CHUNK = 1 << 20
@@ -77,7 +78,7 @@ def test_holes_and_zeros_are_in_no_block(tmp_path: Path) -> None:
         file.seek(30 * MIB + 5)
         file.write(b"x")
     with opened(path) as descriptor:
-        found = list(extents(descriptor, 40 * MIB))
+        found = list(extents(descriptor, 0, 40 * MIB))
     assert found[0][0] == 10 * MIB
     blocks = cut(path)
     covered = sum(size for _, size, _ in blocks)

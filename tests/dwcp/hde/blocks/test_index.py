@@ -11,15 +11,8 @@ from typing import cast
 
 import pytest
 
-from novacron.dwcp.hde.blocks.core import Block
-from novacron.dwcp.hde.blocks.index import (
-    CANDIDATES,
-    BlockIndex,
-    Stamp,
-    file_name,
-    open_index,
-    tenant_of,
-)
+from novacron.dwcp.hde.blocks.core import Block, Stamp
+from novacron.dwcp.hde.blocks.index import CANDIDATES, BlockIndex, file_name, open_index, tenant_of
 
 STAMP = Stamp(1000, 5, 6, 42)
 
@@ -43,6 +36,10 @@ def add(index: BlockIndex, path: bytes, blocks: list[Block], stamp: Stamp = STAM
     index.add(file, blocks)
     index.complete(file)
     return file
+
+
+def has_path(index: BlockIndex, path: bytes) -> bool:
+    return bool(index._rows("SELECT 1 FROM files WHERE path = ?", path))
 
 
 def test_blocks_are_found_where_they_were_put(index: BlockIndex) -> None:
@@ -89,21 +86,21 @@ def test_a_file_that_is_indexed_anew_replaces_what_was_known_of_its_path(
 def test_what_is_forgotten_is_not_found(index: BlockIndex) -> None:
     file = add(index, b"/a", some(5))
     places = [places[0] for places in index.find([digest for _, _, digest in some(2)])]
-    index.forget_places(places)
+    index.forget_blocks(places)
     assert [bool(p) for p in index.find([d for _, _, d in some(5)])] == [False] * 2 + [True] * 3
     index.forget([file])
     assert index.empty
     index.add(file, some(5))  # by whoever was indexing it
     assert index.empty
-    assert not index.has_path(b"/a")
+    assert not has_path(index, b"/a")
 
 
 def test_the_file_that_was_of_no_use_for_longest_goes_first(index: BlockIndex) -> None:
     first, second = add(index, b"/a", some(5)), add(index, b"/b", some(5, 1))
     index.touch([first])
     assert index.evict()
-    assert index.has_path(b"/a")
-    assert not index.has_path(b"/b")
+    assert has_path(index, b"/a")
+    assert not has_path(index, b"/b")
     assert second != first
     assert index.evict()
     assert not index.evict()
@@ -126,8 +123,8 @@ def test_it_is_there_again_after_a_restart_but_for_what_was_not_complete(tmp_pat
     first.add(half, some(3, 1))
     first.close()
     second = open_index(tmp_path, "acme")
-    assert second.has_path(b"/a")
-    assert not second.has_path(b"/half")
+    assert has_path(second, b"/a")
+    assert not has_path(second, b"/half")
     assert second.facts().tenant == "acme"
     second.close()
     assert (second.path.stat().st_mode & 0o777) == 0o600

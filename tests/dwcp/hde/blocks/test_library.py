@@ -13,8 +13,9 @@ import trio
 
 from novacron.config.schema import HdeSettings
 from novacron.dwcp.hde.blocks import library as library_module
+from novacron.dwcp.hde.blocks.core import Stamp
 from novacron.dwcp.hde.blocks.cutting import find_cut
-from novacron.dwcp.hde.blocks.index import Stamp, file_name
+from novacron.dwcp.hde.blocks.index import file_name
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.units import MIB
 from tests.network.conftest import until
@@ -43,7 +44,7 @@ def make(path: Path, size: int, seed: int = 1) -> Path:
 
 def known(library: BlockLibrary, tenant: str, path: Path) -> bool:
     with library.index_of(tenant) as index:
-        return index is not None and index.has_path(os.fsencode(path))
+        return index is not None and (os.fsencode(path),) in index._rows("SELECT path FROM files")
 
 
 async def test_a_received_file_is_indexed_for_its_tenant_alone(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from novacron.dwcp.amst.transfers.wire_share import WireShare
+from novacron.dwcp.amst.transfers.counters import WireShare
 from novacron.dwcp.link import LinkCounters
 
 
@@ -21,31 +21,31 @@ class CountingLink:
 
 def test_what_arrives_between_two_counters_is_not_lost():
     link = CountingLink(sent=1000, wire=1100)
-    share = WireShare(link)
-    assert share.note(50, "sender") == 0
+    share = WireShare(link, "sent", 50)
+    assert share.note(50) == 0
     told = 0.0
     # The link had got further each time when it was asked.
     for moved, sent in ((150, 200), (350, 400), (450, 400)):
         link.count(1000 + sent, 1100 + sent * 1.1)
-        told += share.note(moved, "sender")
+        told += share.note(moved)
     assert told == pytest.approx(440)
 
 
 def test_two_transfers_share_what_their_link_sent():
     link = CountingLink()
-    ours, theirs = WireShare(link), WireShare(link)
-    ours.note(0, "sender")
-    theirs.note(0, "sender")
+    ours, theirs = WireShare(link, "sent", 0), WireShare(link, "sent", 0)
+    ours.note(0)
+    theirs.note(0)
     link.count(400, 440)
-    assert ours.note(100, "sender") == pytest.approx(110)
-    assert theirs.note(300, "sender") == pytest.approx(330)
+    assert ours.note(100) == pytest.approx(110)
+    assert theirs.note(300) == pytest.approx(330)
 
 
 def test_what_was_told_stays_when_the_link_is_gone():
     link = CountingLink(sent=10, wire=20)
-    share = WireShare(link)
-    share.note(0, "sender")
+    share = WireShare(link, "sent", 0)
+    share.note(0)
     link.count(110, 130)
-    assert share.note(100, "sender") == pytest.approx(110)
+    assert share.note(100) == pytest.approx(110)
     link.count(0, 0)
-    assert share.note(100, "sender") == 0
+    assert share.note(100) == 0

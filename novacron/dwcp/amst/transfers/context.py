@@ -1,0 +1,109 @@
+"""What all transfers of a node share: network, settings, stores, limits and a nursery."""
+
+from __future__ import annotations
+
+import logging
+import resource
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from novacron.config.schema import DwcpSettings
+from novacron.dwcp.amst.links.registry import Links
+from novacron.dwcp.amst.transfers.bodies import Bodies
+from novacron.dwcp.amst.transfers.client import StoppingError
+from novacron.dwcp.amst.transfers.paths import Confinement
+from novacron.dwcp.amst.transfers.store import IncomingStore, OutgoingStore
+from novacron.dwcp.amst.transfers.targets import Reserve
+from novacron.dwcp.errors import UnforeseenError, contained
+from novacron.dwcp.hde import choice
+from novacron.dwcp.hde.blocks.cutting import find_cut
+from novacron.dwcp.hde.blocks.library import BlockLibrary
+from novacron.dwcp.hde.messages import MessageCodec
+from novacron.network import Network
+from novacron.retry import RetryPolicy
+
+logger = logging.getLogger("novacron.dwcp.transfers")
+
+RETRY: Final = RetryPolicy(delay=1.0, factor=2.0, max_delay=30.0, jitter=0.25)
+"""After an interruption. With jitter, so that a node's transfers do not all come back at once."""
+MAX_OPEN: Final = 1024
+"""Files that are received at once, however many descriptors the process may have."""
+
+
+async def _run_alone(function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
+    try:
+        await function(*args)
+    except Exception as exc:
+        error = contained(exc, "a task of a transfer")
+        if not isinstance(error, UnforeseenError):  # those are logged
+            logger.warning("a task of a transfer ended: %s", error)
+
+
+class Slots:
+    """A semaphore from which a task takes several slots at once."""
+
+    def __init__(self, count: int) -> None:
+        self.free = count
+        self._freed = trio.lowlevel.ParkingLot()
+        self._turn = trio.Lock()
+
+    async def take(self, count: int) -> None:
+        # In order of arrival, so that small requests cannot starve a large one.
+        async with self._turn:
+            while self.free < count:
+                await self._freed.park()
+            self.free -= count
+
+    def give(self, count: int) -> None:
+        self.free += count
+        self._freed.unpark_all()
+
+
+class Context:
+    """State is kept in ``dwcp`` below the data directory *data*. Received files leave *reserve_bytes*
+    free in its file system."""
+
+    def __init__(
+        self, network: Network, links: Links, data: Path, settings: DwcpSettings, reserve_bytes: int
+    ) -> None:
+        state, hde = data / "dwcp", settings.hde
+        self.network = network
+        self.links = links
+        self.settings = settings.amst
+        self.coding = choice.default(hde)
+        keep = state / "messages" if hde.keep_messages else None
+        self.bodies = Bodies(MessageCodec(hde.dictionary), keep)
+        self.blocks = BlockLibrary(state / "blocks", hde, *find_cut())
+        self.outgoing = OutgoingStore(state / "outgoing")
+        self.incoming = IncomingStore(state / "incoming")
+        self.confinement = Confinement(settings.amst.directories or [data / "transfers"])
+        self.reserve = Reserve(data, reserve_bytes)
+        self.retry = RETRY
+        self.nursery: trio.Nursery | None = None
+        self.senders = trio.CapacityLimiter(settings.amst.max_transfers)
+        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        # A file that is received takes three descriptors: its own, its directory's, its journal's.
+        most = MAX_OPEN if soft == resource.RLIM_INFINITY else min(MAX_OPEN, soft // 6)
+        self.open_files = Slots(max(16, most))
+        self.checks = trio.CapacityLimiter(2)
+        """Threads that read files back: more would only make disks seek."""
+
+    def start(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
+        """Run *function* as a task. If it fails, that is logged and the other tasks go on.
+
+        Raises:
+          StoppingError: the node stops.
+        """
+        if self.nursery is None:
+            raise stopping()
+        try:
+            self.nursery.start_soon(_run_alone, function, args)
+        except RuntimeError as exc:  # it takes no more tasks: all of them have ended
+            raise stopping() from exc
+
+
+def stopping() -> StoppingError:
+    return StoppingError("no transfers are taken", why="the node stops")

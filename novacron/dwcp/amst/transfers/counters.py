@@ -1,0 +1,197 @@
+"""The progress of a transfer: files and bytes, rates, and its share of a link's bytes on the wire."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import trio
+
+from novacron.dwcp.hde.report import CodingReport
+from novacron.dwcp.link import Link, Moving, Progress
+from novacron.dwcp.rates import Meter, eta_seconds
+from novacron.observe import Counter
+from novacron.record import Record
+
+TRANSFER_BYTES: Final = Counter(
+    "novacron_dwcp_transfer_bytes_total",
+    "Bytes of content that crossed a link in transfers.",
+    ("direction",),
+)
+
+
+DEDUPLICATED: Final = Counter(
+    "novacron_dwcp_deduplicated_bytes_total",
+    "Content that was not moved because the receiver held it in other files.",
+    ("direction",),
+)
+
+
+class Totals(Record):
+    """The figures that are shown and stored. Bytes are of content, except ``wire_bytes``."""
+
+    files_total: int = 0
+    files_done: int = 0
+    files_skipped: int = 0
+    bytes_total: int = 0
+    bytes_done: int = 0
+    bytes_moved: int = 0
+    bytes_zero: int = 0
+    bytes_resent: int = 0
+    bytes_deduplicated: int = 0
+    wire_bytes: int = 0
+    coding: dict[str, Any] = {}  # noqa: RUF012  never changed
+    """:meth:`~novacron.dwcp.hde.report.CodingReport.as_json`, over all attempts."""
+
+
+class Counters:
+    """Counts on from the *stored* totals. *direction* is ``sent`` or ``received``."""
+
+    def __init__(self, stored: Totals, direction: str) -> None:
+        self.files_total, self.bytes_total = stored.files_total, stored.bytes_total
+        self.total_known = False
+        self.files_skipped = stored.files_skipped
+        self.deduplicated = stored.bytes_deduplicated
+        self.files_done = self._done = 0
+        """In this attempt."""
+        self.active: dict[Moving, int] = {}
+        """The objects on the link, with their sizes."""
+        self._direction = direction
+        self._stored = stored
+        self._highest = stored.files_done, stored.bytes_done
+        """Shown until a new attempt has caught up, so that progress does not jump back."""
+        self._moved, self._zero = stored.bytes_moved, stored.bytes_zero
+        self._resent, self._wire_bytes = stored.bytes_resent, float(stored.wire_bytes)
+        self._exported = stored.bytes_moved
+        self._parts = 0
+        self._coded = CodingReport.of_json(stored.coding)
+        self._wire: WireShare | None = None
+        self._rate, self._wire_rate, self._advance = Meter(), Meter(), Meter()
+
+    def progress(self) -> Progress:
+        done, moved, zero, resent = self._done, self._moved, self._zero, self._resent
+        for moving in self.active:
+            found = moving.progress()
+            done += found.done_bytes
+            moved += found.moved_bytes
+            zero += found.zero_bytes
+            resent += found.resent_bytes
+        return Progress(done, moved, zero, resent, 0, 0)
+
+    def arrived(self) -> tuple[int, int]:
+        """Files and bytes that the receiver has."""
+        files, size = self._highest
+        return (
+            max(self.files_done, min(files, self.files_total)),
+            max(self.progress().done_bytes, min(size, self.bytes_total)),
+        )
+
+    def coding(self) -> CodingReport:
+        found = self._coded
+        for moving in self.active:
+            found = found.plus(moving.coding())
+        return found
+
+    def totals(self) -> Totals:
+        progress = self.progress()
+        files_done, bytes_done = self.arrived()
+        return Totals(
+            files_total=max(self.files_total, files_done),
+            files_done=files_done,
+            files_skipped=self.files_skipped,
+            bytes_total=max(self.bytes_total, bytes_done),
+            bytes_done=bytes_done,
+            bytes_moved=max(0, progress.moved_bytes - self._parts),
+            bytes_zero=progress.zero_bytes,
+            bytes_resent=progress.resent_bytes,
+            bytes_deduplicated=self.deduplicated,
+            wire_bytes=int(self._wire_bytes),
+            coding=self.coding().as_json(),
+        )
+
+    def rates(self) -> tuple[float, float, float | None]:
+        """Bytes a second of content and on the wire, and the seconds left if they can be estimated."""
+        now, left = trio.current_time(), self.bytes_total - self.arrived()[1]
+        eta = eta_seconds(left, self._advance.rate(now)) if self.total_known else None
+        return self._rate.rate(now), self._wire_rate.rate(now), eta
+
+    def sample(self) -> None:
+        """Feed the rates and the metric; called twice a second."""
+        now, found = trio.current_time(), self.progress()
+        self._rate.note(now, found.moved_bytes)
+        self._advance.note(now, found.moved_bytes + found.zero_bytes)
+        if (moved := found.moved_bytes - self._parts) > self._exported:
+            TRANSFER_BYTES.inc(self._direction, by=moved - self._exported)
+            self._exported = moved
+        if self._wire is not None:
+            self._wire_bytes += self._wire.note(found.moved_bytes)
+            self._wire_rate.note(now, int(self._wire_bytes))
+
+    def begin_attempt(self, link: Link) -> None:
+        """Each attempt offers all files, so it counts the finished ones from zero."""
+        self._highest = self.arrived()
+        self.files_done = self._done = 0
+        self._wire = WireShare(link, self._direction, self.progress().moved_bytes)
+        self._rate, self._wire_rate, self._advance = Meter(), Meter(), Meter()
+        self.sample()
+
+    def end_attempt(self) -> None:
+        self._highest = self.arrived()
+        self.sample()
+        self._wire = None
+
+    def close(self) -> None:
+        """The transfer is over: only whole files count as done from now on."""
+        self._highest = 0, 0
+        DEDUPLICATED.inc(
+            self._direction, by=max(0, self.deduplicated - self._stored.bytes_deduplicated)
+        )
+
+    def absorb(self, moving: Moving) -> None:
+        """An object has stopped. Its bytes stay counted as moved; :meth:`count_file` makes them done."""
+        self._highest = self.arrived()
+        if self.active.pop(moving, None) is None:
+            return
+        found = moving.progress()
+        self._moved += found.moved_bytes
+        self._zero += found.zero_bytes
+        self._resent += found.resent_bytes
+        self._coded = self._coded.plus(moving.coding())
+
+    def count_parts(self, size: int) -> None:
+        """The receiver had *size* bytes inside chunks that the link counts as moved whole."""
+        self._parts += size
+        self.deduplicated += size
+
+    def count_file(self, size: int) -> None:
+        """A file, or a directory (0 bytes), is finished."""
+        self.files_done += 1
+        self._done += size
+
+
+class WireShare:
+    """One transfer's share of a link's bytes on the wire, which the link counts for all together.
+    *moved* is always the transfer's total."""
+
+    def __init__(self, link: Link, direction: str, moved: int) -> None:
+        self._link = link
+        self._direction = direction
+        self._moved = moved
+        self._wire, self._content = self._read()
+        self._share = 0.0
+
+    def _read(self) -> tuple[int, int]:
+        counters = self._link.statistics().counters
+        if self._direction == "sent":
+            return counters.wire_sent_bytes, counters.sent_bytes
+        return counters.wire_received_bytes, counters.received_bytes
+
+    def note(self, moved: int) -> float:
+        """The share since the last call, in bytes. It is computed from totals: the link is read a
+        moment after *moved*, and the bytes in between would be missed in each interval."""
+        wire, content = self._read()
+        wire, content, own = wire - self._wire, content - self._content, moved - self._moved
+        share = wire * min(1.0, own / content) if content > 0 else float(own and wire)
+        # A link that is gone has no counters any more; the share must not shrink then.
+        fresh = max(0.0, share - self._share)
+        self._share += fresh
+        return fresh

@@ -1,0 +1,303 @@
+"""The receiving end of a transfer, over all its attempts; also of one that this node asked for (a pull)."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import time
+from typing import ClassVar, Final
+
+import trio
+
+from novacron.dwcp.amst.transfers import targets
+from novacron.dwcp.amst.transfers.client import GOODBYE_TIMEOUT, error_of
+from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.messages import (
+    Begin,
+    Begun,
+    Control,
+    End,
+    Outcome,
+    Pause,
+    Pull,
+    Skipped,
+    shortened,
+)
+from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, PRIORITIES, priority_at
+from novacron.dwcp.amst.transfers.paths import Confinement, Place
+from novacron.dwcp.amst.transfers.reception import Reception
+from novacron.dwcp.amst.transfers.store import Ledger, TransferRecord, saving_state
+from novacron.dwcp.amst.transfers.transfer import Transfer
+from novacron.dwcp.errors import (
+    DeadlineError,
+    LinkLostError,
+    TransferCancelledError,
+    TransferRefusedError,
+    contained,
+)
+from novacron.dwcp.link import Link
+from novacron.dwcp.messages import Message
+from novacron.errors import NovaCronError
+from novacron.retry import Backoff
+
+DEADLINE_GRACE: Final = 5.0
+"""Seconds that a pull waits past its deadline for the sender, which has the same one, to say so."""
+_FIRST_MAX_PATHS: Final = 64
+
+
+class Incoming(Transfer):
+    role: ClassVar[str] = "receiver"
+
+    def __init__(self, context: Context, record: TransferRecord) -> None:
+        super().__init__(context, record)
+        self.resumed = record.again
+        """There was an attempt before, possibly before a restart."""
+        self._directory = context.incoming.directory(record.id)
+        self._confinement = Confinement([record.root]) if record.root else context.confinement
+        self._lock = trio.Lock()
+        """Held while an attempt, or the transfer, begins or ends."""
+        self._reception: Reception | None = None
+
+    @property
+    def reception(self) -> Reception:
+        """The running attempt. Raises LinkLostError if there is none: the sender has to begin again."""
+        if self._reception is None or self.ended:
+            raise LinkLostError("the transfer was interrupted at the receiver", why=self.why)
+        return self._reception
+
+    async def serve(self, message: Message) -> Message | None:
+        """Carry out a request of the sender; returns the answer, if it has any content."""
+        match message:
+            case End():
+                async with self._lock:
+                    await self._end(message)
+            case Skipped():
+                self.counters.files_skipped, self.skipped = message.total, message.first
+            case Pause():
+                if self.link is not None:
+                    self.change("paused" if message.paused else "moving")
+            case _:
+                return await self.reception.serve(message)
+        return None
+
+    async def begin(self, link: Link, message: Begin) -> Begun:
+        """Start an attempt. Raises NovaCronError: the reason to refuse it."""
+        async with self._lock:
+            if self.state == "cancelled":
+                raise TransferCancelledError("the transfer was cancelled at the receiver")
+            if self.ended:
+                raise TransferRefusedError(f"the transfer is over at the receiver: {self.state}")
+            await self._close_attempt()
+            self.options = self.options._replace(priority=priority_at(message.priority))
+            place, ledger = await trio.to_thread.run_sync(self._open_destination)
+            # Decided once: a directory that the first attempt made must not look like one to go into.
+            self.record = self.record._replace(prefix=place.name)
+            self.destination = place.path
+            self._reception = Reception(self, link, place, ledger)
+            resumed, self.resumed = self.resumed, True
+            self.use_link(link)
+            self.change("moving")
+            await self.save()
+            self.context.start(self._watch, link, self._reception)
+            self.log.info("a transfer to %s %s", place.path, "resumes" if resumed else "begins")
+            return Begun(None, "crc32", resumed, shortened(place.path, MAX_PATH_BYTES))
+
+    def _open_destination(self) -> tuple[Place, Ledger]:
+        """In a thread."""
+        record, path = self.record, self.options.path
+        into = record.into if record.prefix is None else not record.prefix
+        place = self._confinement.open_target(path, into=into)
+        try:
+            if record.prefix is None and place.name and targets.is_directory(place):
+                place.close()
+                place = self._confinement.open_target(path, into=True)
+            with saving_state(self._directory):
+                self.store.save(record)
+                return place, Ledger(self._directory)
+        except BaseException:
+            place.close()
+            raise
+
+    async def _watch(self, link: Link, reception: Reception) -> None:
+        reason = await link.wait_ended()
+        async with self._lock:
+            if reception is self._reception and not self.ended:
+                await self._close_attempt()
+                self.change("waiting", str(reason))
+
+    async def suspend(self, why: str) -> None:
+        """End the attempt, keeping what has arrived."""
+        async with self._lock:
+            await self._close_attempt()
+            self.change("waiting", why)
+
+    async def checkpoint(self) -> None:
+        async with self._lock:
+            if self._reception is not None:  # otherwise the record is saved, or removed for good
+                await self.save()
+
+    async def control(self, action: str, limit_bps: int = 0) -> None:
+        request = Control(self.id, action, limit_bps)
+        if action != "cancel":
+            if not self.ended:
+                await self.client.ask(request, Outcome, within=30)
+            if action == "limit":
+                self.options = self.options._replace(limit_bps=limit_bps)
+            return
+        if not self.ended:
+            with contextlib.suppress(NovaCronError):
+                await self.client.ask(request, Outcome, within=GOODBYE_TIMEOUT)
+                with trio.move_on_after(GOODBYE_TIMEOUT):
+                    await self.over.wait()
+        async with self._lock:
+            if self.state not in ("done", "cancelled"):
+                # The sender does not know, and the record keeps it out when it comes back.
+                await self._discard(keep_record=True)
+                self.end("cancelled")
+
+    async def expire(self) -> None:
+        """Remove the part files if the transfer was not resumed within ``dwcp.amst.keep_partial``."""
+        keep = self.context.settings.keep_partial
+        age = await trio.to_thread.run_sync(self.context.incoming.age, self.record.id)
+        async with self._lock:
+            if self.link is None and age > keep:
+                await self._discard(keep_record=False)
+                self.log.info("the partial files of an abandoned transfer were removed")
+                error = LinkLostError(
+                    "the sender did not go on with the transfer",
+                    why=f"its partial files were kept for {keep:g} s",
+                    key="dwcp.amst.keep_partial",
+                )
+                self.end("failed", error)
+
+    # With the lock held ----------------------------------------------------------------------
+
+    async def _close_attempt(self, *, record: bool = True) -> None:
+        reception, self._reception = self._reception, None
+        self.leave_link()
+        if reception is not None:
+            await reception.close(record=record)
+            if record and self.state != "finishing":  # then the record is about to be removed
+                await self.save()
+
+    async def _end(self, message: End) -> None:
+        if message.state == "cancelled":
+            await self._discard(keep_record=False)
+            self.end("cancelled")
+        elif message.state == "failed":
+            gave_up = TransferRefusedError("the sender gave the transfer up")
+            await self._fail(error_of(message.trouble, self.peer) if message.trouble else gave_up)
+        elif not self.ended:
+            self.change("finishing")
+            try:
+                await self.reception.serve(message)
+            except NovaCronError as exc:
+                await (self._close_attempt() if exc.retryable else self._fail(exc))
+                raise
+            await self._close_attempt()
+            await trio.to_thread.run_sync(self.context.incoming.remove, self.record.id)
+            self.end("done")
+
+    async def _fail(self, error: NovaCronError) -> None:
+        """The part files stay, so that an equal request resumes."""
+        if not self.ended:
+            await self._close_attempt()
+            self.end("failed", error)
+            await self.save()
+
+    async def _discard(self, *, keep_record: bool) -> None:
+        """Remove the part files and the journals."""
+        await self._close_attempt(record=False)
+        record = self.record._replace(
+            state="cancelled", why="it was cancelled here", finished_at=time.time()
+        )
+
+        def work() -> None:
+            self._remove_parts()
+            self.context.incoming.remove(record.id)
+            if keep_record:
+                self.store.save(record)
+
+        try:
+            await trio.to_thread.run_sync(work)
+        except OSError as exc:
+            self.log.warning("cannot remove %s: %s", self._directory, exc)
+
+    def _remove_parts(self) -> None:
+        prefix = self.record.prefix
+        if not self._directory.is_dir() or prefix is None:
+            return
+        try:
+            with self._confinement.open_target(self.options.path, into=not prefix) as place:
+                for path in Ledger(self._directory).opened:
+                    try:
+                        with place.open_below(path) as below:
+                            targets.remove_part(below, self.id)
+                    except NovaCronError as exc:
+                        self.log.warning("a partial file stays: %s", exc)
+        except NovaCronError as exc:
+            self.log.warning("partial files stay: %s", exc)
+
+
+class Pulled(Incoming):
+    """A transfer that this node asked for."""
+
+    async def run(self) -> None:
+        """Ask the peer until it sends, and again after each interruption."""
+        error: NovaCronError = DeadlineError(
+            "the transfer was not done by its deadline", remedy="ask again"
+        )
+        with trio.move_on_after(max(0.0, self.seconds_left + DEADLINE_GRACE)):
+            try:
+                await self._ask_until_over()
+                return
+            except Exception as exc:
+                error = contained(exc, "the transfer")
+        async with self._lock:
+            await self._fail(error)
+
+    async def _ask_until_over(self) -> None:
+        backoff = Backoff(self.context.retry, random.random)
+        interrupted_at, first = trio.current_time(), True
+        while not self.ended:
+            if self.link is not None:
+                await self._changes.park()
+                backoff.failures, interrupted_at = 0, trio.current_time()
+                continue
+            now, why = trio.current_time(), ""
+            try:
+                await self._ask(again=first)
+                first = False
+            except NovaCronError as exc:
+                if not exc.retryable or now - interrupted_at > self.context.settings.retry_for:
+                    raise
+                why = str(exc)
+            if self.link is None:
+                self.change("waiting" if why else "connecting", why)
+                with trio.move_on_after(backoff.next_delay(now)):
+                    while self.link is None and not self.ended:
+                        await self._changes.park()
+
+    async def _ask(self, *, again: bool) -> None:
+        options = self.options
+        request = Pull(
+            self.id,
+            options.paths,
+            options.recursive,
+            options.on_change,
+            PRIORITIES.index(options.priority),
+            options.limit_bps,
+            max(1, int(self.seconds_left * 1000)) if options.deadline_at else 0,
+            again,
+        )
+        try:
+            await self.client.ask(request, Outcome)
+        except TransferRefusedError as exc:
+            if len(options.paths) <= _FIRST_MAX_PATHS or exc.remedy:
+                raise
+            raise TransferRefusedError(
+                exc.what,
+                why=exc.why,
+                remedy=f"a node of the first release sends {_FIRST_MAX_PATHS} paths at once: ask for fewer, "
+                "or for the directory they are in",
+            ) from exc

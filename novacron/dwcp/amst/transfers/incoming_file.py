@@ -1,0 +1,347 @@
+"""Receiving one file: its part file, its journal, and its object on the link."""
+
+from __future__ import annotations
+
+import contextlib
+from array import array
+from bisect import bisect_right
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.dwcp import runs
+from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
+from novacron.dwcp.amst.transfers.messages import HAVE_CHUNKS, Blocks, BlocksHeld, Entry, HavePage
+from novacron.dwcp.amst.transfers.store import journal_index, journal_path, saving_state
+from novacron.dwcp.amst.transfers.targets import PartFile, no_room
+from novacron.dwcp.amst.transfers.transfer import Transfer
+from novacron.dwcp.chunks import find_wrong_chunks, sample
+from novacron.dwcp.errors import (
+    IntegrityError,
+    JournalError,
+    LinkLostError,
+    MessageError,
+    NoSpaceError,
+    contained,
+)
+from novacron.dwcp.link import Base, Have, Link, Moving, Target
+from novacron.dwcp.tree import compute_root
+from novacron.errors import NovaCronError
+
+if TYPE_CHECKING:
+    from novacron.dwcp.amst.transfers.deduplication import BlockCopier
+
+CHECKPOINT_SECONDS: Final = 1.0
+CHECKPOINT_BYTES: Final = 256 << 20
+"""A crash loses at most the last second, or so many bytes."""
+_LOOK_SECONDS: Final = 0.1
+_ARRIVAL_TIMEOUT: Final = 60.0
+"""Seconds from the sender's request to commit until the last chunk must be written."""
+
+
+class IncomingFile:
+    """Takes over *part*. *path* is relative to the destination. Call :meth:`stop`, then :meth:`close`."""
+
+    def __init__(
+        self,
+        transfer: Transfer,
+        entry: Entry,
+        path: str,
+        part: PartFile,
+        version: bytes,
+        overwrite: bool,
+    ) -> None:
+        self.entry = entry
+        self.path = path
+        self.part = part
+        self.subject = Subject(
+            transfer.id, journal_index(path), entry.size, entry.chunk_bytes, version
+        )
+        self.chunks = self.subject.chunks
+        self.journal: Journal | None = None
+        self.copier: BlockCopier | None = None
+        self.moving: Moving | None = None
+        self.deduplicated = 0
+        """Bytes of whole chunks that were found in other files."""
+        self.located = ""
+        """The real path of the destination."""
+        self._transfer = transfer
+        self._overwrite = overwrite
+        self._journal_path = journal_path(
+            transfer.context.incoming.directory(transfer.record.id), path
+        )
+        self._failure: NovaCronError | None = None
+        self._settled = trio.Event()
+        """Everything is written, or there is a failure."""
+        self._watching = trio.CancelScope()
+
+    @property
+    def bits(self) -> bytes:
+        """The bitmap of the chunks in the journal."""
+        return bytes(self.journal.bits if self.journal else runs.bitmap_bytes(self.chunks))
+
+    @property
+    def held(self) -> int:
+        return runs.count_set(self.journal.bits) if self.journal else 0
+
+    @property
+    def pending_bytes(self) -> int:
+        """The disk space that the file will still take; 0 for a sparse one, where nobody knows."""
+        if self.entry.sparse:
+            return 0
+        return self.entry.size - (self.moving.progress().done_bytes if self.moving else 0)
+
+    # What the node has already ---------------------------------------------------------------
+
+    def read_journal(self) -> bool:
+        """In a thread: open the journal; returns whether there is one for this version of the file."""
+        try:
+            self.journal = open_journal(self._journal_path, self.subject)
+        except (FileNotFoundError, JournalError):
+            return False
+        except OSError as exc:
+            self._transfer.log.warning("%s cannot be read: %s", self._journal_path, exc.strerror)
+            return False
+        return True
+
+    async def verify_held(self) -> None:
+        """Read back a sample of the journalled chunks, or all if the sample has errors, and discard
+        the wrong ones. Then zero the rest of the file. Raises TargetWriteError, OSError."""
+        if self.journal is None:
+            return
+        size, chunk_bytes, threads = (
+            self.entry.size,
+            self.entry.chunk_bytes,
+            self._transfer.context.checks,
+        )
+        check = partial(find_wrong_chunks, self.part.descriptor, size, chunk_bytes)
+        held, leaves = list(runs.runs_of(self.bits, self.chunks)), self.journal.leaves
+        if await check(sample(held, size), leaves, threads):
+            self._transfer.log.warning(
+                "%s differs from its journal: all of it is checked", self.part.path
+            )
+            await self.discard(await check(held, leaves, threads))
+        missing = runs.missing_runs(self.bits, 0, self.chunks)
+        await trio.to_thread.run_sync(self.part.clear, missing, chunk_bytes, limiter=threads)
+
+    async def discard(self, wrong: list[runs.Run]) -> None:
+        """Take chunks out of the journal, and zero them."""
+        journal = self.journal
+        if journal is None or not wrong:
+            return
+
+        def renew() -> None:
+            journal.close()
+            bits = runs.difference(journal.bits, runs.bits_of(wrong, self.chunks))
+            self.journal = create_journal(self._journal_path, self.subject, bits, journal.leaves)
+            # Only these: other chunks may hold blocks that were copied from files of this node.
+            self.part.clear(wrong, self.entry.chunk_bytes)
+
+        await trio.to_thread.run_sync(renew)
+
+    def have_page(self, first: int) -> HavePage:
+        last = min(self.chunks, first + HAVE_CHUNKS)
+        if self.journal is None or first >= last:
+            return HavePage(None)
+        rest = runs.difference(self.journal.bits, runs.bits_of([(0, first)], self.chunks))
+        found = list(runs.runs_of(rest, last))
+        leaves = runs.pick_leaves(found, self.journal.leaves)
+        return HavePage(None, runs.pack_runs(found), leaves, last if last < self.chunks else 0)
+
+    async def take_blocks(self, message: Blocks) -> BlocksHeld:
+        """Raises MessageError, TargetWriteError, NoSpaceError, LinkLostError."""
+        if self.copier is None or self.moving is not None:
+            raise MessageError("a peer offered blocks that nobody asked for")
+        held = await self.copier.take(message)
+        await self._check_reserve()
+        return BlocksHeld(None, held)
+
+    def record(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> None:
+        """In a thread: make the chunks in *bits* durable, and journal them. Raises TargetWriteError."""
+        with saving_state(self._journal_path.parent):
+            if self.journal is None:
+                self.journal = create_journal(self._journal_path, self.subject)
+        self.part.checkpoint(self.journal, bits, leaves)
+
+    # While it comes --------------------------------------------------------------------------
+
+    def receive(self, link: Link) -> None:
+        """Expect the missing chunks on *link*. Raises LinkLostError."""
+        entry, transfer, base = self.entry, self._transfer, None
+        transfer.current = self.path
+        if not entry.size:
+            self._settled.set()
+            return
+        if self.copier is not None:
+            self.deduplicated = runs.sum_over(self.bits, self.copier.found)
+            transfer.counters.deduplicated += self.deduplicated
+            if self.copier.parts_bytes:  # the sender sends a delta for chunks that are here in part
+                base = Base(entry.number, fd=self.part.descriptor)
+        self.moving = link.receive_object(
+            entry.number,
+            entry.generation,
+            Target(entry.size, self.part.descriptor, sparse=True, base=base),
+            chunk_bytes=entry.chunk_bytes,
+            have=Have(self.bits, self.journal.leaves[:]) if self.journal and self.held else None,
+        )
+        transfer.counters.active[self.moving] = entry.size
+        transfer.context.start(self._watch, self.moving)
+
+    async def _watch(self, moving: Moving) -> None:
+        try:
+            with self._watching:
+                async with trio.open_nursery() as nursery:
+                    if self.chunks > 1:
+                        nursery.start_soon(self._keep_journal, moving)
+                        nursery.start_soon(self._keep_reserve, moving)
+                    try:
+                        await moving.wait()
+                    except Exception as exc:
+                        self._failure = self._failure or contained(exc, f"receiving {self.path!r}")
+                    nursery.cancel_scope.cancel()
+        finally:
+            self._settled.set()
+
+    async def _keep_journal(self, moving: Moving) -> None:
+        recorded_at = trio.current_time()
+        recorded = moving.progress()
+        while True:
+            await trio.sleep(_LOOK_SECONDS)
+            now, progress = trio.current_time(), moving.progress()
+            if progress.done_chunks == recorded.done_chunks:
+                continue
+            due = now - recorded_at >= CHECKPOINT_SECONDS
+            if due or progress.done_bytes - recorded.done_bytes >= CHECKPOINT_BYTES:
+                if not await self._checkpoint(moving):
+                    return
+                # Timed from the end of the sync, or a slow disk would do nothing but sync.
+                recorded_at, recorded = trio.current_time(), progress
+
+    async def _checkpoint(self, moving: Moving) -> bool:
+        """Journal what has arrived; returns whether that worked."""
+        known, bits = self.bits, moving.bitmap()
+        if len(bits) != len(known):
+            return False  # the link was closed, and its objects with it
+        new = list(runs.runs_of(runs.difference(bits, known), self.chunks))
+        # Fetched here and not in the thread, since the object may be closed meanwhile.
+        pieces = [moving.leaves(first, count) for first, count in new]
+
+        def leaves(first: int, count: int) -> array[int]:
+            which = bisect_right(new, first, key=lambda run: run[0]) - 1
+            begin = first - new[which][0]
+            return pieces[which][begin : begin + count]
+
+        try:
+            if new:
+                await trio.to_thread.run_sync(self.record, bits, leaves)
+        except NovaCronError as exc:
+            self._transfer.log.warning("the journal of %s ends here: %s", self.part.path, exc)
+            return False
+        return True
+
+    async def _keep_reserve(self, moving: Moving) -> None:
+        """Give the object up before it takes the space that the node needs. A check at the start is
+        not enough: a sparse file's need is unknown, and other programs write as well."""
+        done = 0
+        try:
+            while True:
+                await trio.sleep(_LOOK_SECONDS)
+                if done != (done := moving.progress().done_bytes):
+                    await self._check_reserve()
+        except NoSpaceError as exc:
+            self._failure = self._failure or exc
+            await moving.aclose()  # the link refuses the sender's chunks, and the sender asks why
+
+    async def _check_reserve(self) -> None:
+        free, kept = await trio.to_thread.run_sync(self._room)
+        if kept and free <= kept:  # on a disk without a reserve, the write itself fails
+            raise no_room(
+                self.part.path, f"it is {self.entry.size} bytes with its holes", free, kept
+            )
+
+    def _room(self) -> tuple[int, int]:
+        try:
+            return self._transfer.context.reserve.room_at(self.part.descriptor)
+        except OSError:
+            return 1, 0
+
+    def _give_back(self) -> None:
+        """In a thread. A file that failed for lack of space must not keep the disk full."""
+        free, kept = self._room()
+        if free <= kept and self.entry.size:
+            self._transfer.log.warning(
+                "the part file of %s is emptied: its disk is full", self.part.path
+            )
+            with contextlib.suppress(NovaCronError):
+                self.part.empty()
+            self.remove_journal()
+
+    # At the end ------------------------------------------------------------------------------
+
+    def interrupt(self) -> None:
+        """Wake the requests that wait for the file: it will not arrive."""
+        if self.copier is not None:
+            self.copier.interrupted = True
+        if not self._settled.is_set():
+            lost = LinkLostError(f"{self.path} did not arrive", why="it was interrupted")
+            self._failure = self._failure or lost
+            self._watching.cancel()
+            if self.moving is None:
+                self._settled.set()
+
+    async def stop(self, *, record: bool) -> None:
+        """Stop writing. With *record*, journal what has arrived; one chunk is cheaper to send again."""
+        with trio.CancelScope(shield=True):
+            if self.copier is not None:
+                await self.copier.stop()
+            if (moving := self.moving) is not None:
+                self._watching.cancel()
+                await self._settled.wait()
+                if record and self.chunks > 1 and self.held < moving.progress().done_chunks:
+                    await self._checkpoint(moving)
+                await moving.aclose()
+            if record:
+                await trio.to_thread.run_sync(self._give_back)
+
+    async def verify(self, root: bytes) -> None:
+        """Wait for the last chunk. Raises why it did not come, or IntegrityError if the tree hash
+        is not *root*."""
+        with trio.move_on_after(_ARRIVAL_TIMEOUT):
+            await self._settled.wait()
+        if not self._settled.is_set():
+            raise LinkLostError(
+                f"{self.path} has not arrived",
+                why=f"not all of it was written within {_ARRIVAL_TIMEOUT:g} s after it was sent",
+            )
+        if self._failure is not None:
+            raise self._failure
+        leaves = array("I") if self.moving is None else self.moving.leaves(0, self.chunks)
+        if await compute_root(self.entry.size, self.entry.chunk_bytes, leaves) != root:
+            raise IntegrityError(
+                f"{self.part.path} is not what was sent",
+                why="the checksums of its pieces do not add up to the sender's",
+                remedy="send it again; if that happens more than once, test the memory and the "
+                "disks of both nodes",
+            )
+
+    def commit(self) -> None:
+        """In a thread: give the file its name. Raises TargetExistsError, TargetWriteError; part file
+        and journal then stay."""
+        with contextlib.suppress(OSError):
+            self.located = self.part.locate()
+        self.part.finish(self.entry.mode, self.entry.mtime_ns, overwrite=self._overwrite)
+        self.remove_journal()
+
+    def remove_journal(self) -> None:
+        journal, self.journal = self.journal, None
+        if journal is not None:
+            journal.close()
+        self._journal_path.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Harmless when repeated."""
+        self.part.close()
+        if self.journal is not None:
+            self.journal.close()

@@ -1,0 +1,226 @@
+"""The sending end of a transfer: one attempt after another, until it is done or has failed."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+from typing import ClassVar
+
+import trio
+
+from novacron.dwcp.amst.transfers.attempt import Attempt, open_sources
+from novacron.dwcp.amst.transfers.client import GOODBYE_TIMEOUT, SYNC_TIMEOUT, UnknownRequestError
+from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.messages import (
+    NO_SCHEME,
+    AskDedup,
+    Begin,
+    Begun,
+    Dedup,
+    End,
+    Outcome,
+    Pause,
+    Skipped,
+    Trouble,
+)
+from novacron.dwcp.amst.transfers.options import PRIORITIES
+from novacron.dwcp.amst.transfers.outgoing_file import Terms, Throttle
+from novacron.dwcp.amst.transfers.sources import name_of
+from novacron.dwcp.amst.transfers.store import TransferRecord
+from novacron.dwcp.amst.transfers.transfer import Transfer
+from novacron.dwcp.errors import (
+    DeadlineError,
+    MessageError,
+    PeerUnreachableError,
+    TransferUnknownError,
+    contained,
+)
+from novacron.dwcp.hde.blocks.core import SCHEME
+from novacron.dwcp.link import Link
+from novacron.errors import NetworkError, NovaCronError
+from novacron.retry import Backoff
+
+
+class Outgoing(Transfer):
+    role: ClassVar[str] = "sender"
+
+    def __init__(self, context: Context, record: TransferRecord) -> None:
+        super().__init__(context, record)
+        self.throttle = Throttle(self)
+        self.ending = False
+        """The result is decided, and the receiver is being told."""
+        self._generations = itertools.count(1)
+        self._running = trio.CancelScope()
+        self._all_sent = record.state == "finishing"
+        self._end_previous = record.again and not record.pulled
+
+    async def run(self) -> None:
+        error: NovaCronError | None = None
+        with self._running, trio.move_on_after(max(0.0, self.seconds_left)) as timed:
+            try:
+                async with self.context.senders:
+                    await self._retry_until_done()
+            except Exception as exc:
+                error = contained(exc, "the transfer")
+        if timed.cancelled_caught:
+            error = DeadlineError(
+                "the transfer was not done by its deadline",
+                why=f"{self.counters.progress().done_bytes} of {self.counters.bytes_total} bytes are there",
+                remedy="send it again with a later one; it goes on from there",
+            )
+        state = "cancelled" if self._running.cancel_called else "failed" if error else "done"
+        self.ending = True
+        if state != "done":
+            await self._notify_peer(End(self.id, state, Trouble.of(error) if error else None))
+        self.end(state, error)
+        await self.save()
+
+    async def _retry_until_done(self) -> None:
+        backoff, counters = Backoff(self.context.retry, random.random), self.counters
+        interrupted_at: float | None = None
+        while True:
+            if self.record.paused:
+                self.change("paused")
+                await self.throttle.wait_unpaused()
+            before = counters.progress().moved_bytes + counters.files_done
+            try:
+                if not self._all_sent:
+                    await self._attempt()
+                self._all_sent = True
+                await self._finish()
+                return
+            except NovaCronError as exc:
+                if not exc.retryable:
+                    raise
+                now = trio.current_time()
+                if counters.progress().moved_bytes + counters.files_done > before:
+                    backoff.failures, interrupted_at = 0, None
+                if interrupted_at is None:
+                    interrupted_at = now
+                    self.log.info("a transfer was interrupted: %s", exc)
+                if now - interrupted_at > self.context.settings.retry_for:
+                    raise PeerUnreachableError(
+                        "the transfer was interrupted for too long",
+                        why=str(exc),
+                        remedy="send it again when the other node can be reached; it resumes",
+                        key="dwcp.amst.retry_for",
+                    ) from exc
+                if not self.record.paused:
+                    self.change("waiting", str(exc))
+                await self.save()
+                await trio.sleep(backoff.next_delay(now))
+
+    async def _attempt(self) -> None:
+        self.change("connecting")
+        try:
+            async with open_sources(self) as sources:
+                link = await self._link()
+                await self._begin(link)
+                dedup = await self._agree_on_dedup()
+                self.use_link(link)
+                self.change("paused" if self.record.paused else "moving")
+                await self.save()
+                chunk_bytes = min(self.record.chunk_bytes, link.max_chunk_bytes)
+                terms = Terms(link, next(self._generations), chunk_bytes, dedup)
+                await Attempt(self, self.throttle, terms, sources).run()
+        finally:
+            self.leave_link()
+
+    async def _link(self) -> Link:
+        try:
+            link: Link = await self.context.links.link_to(self.peer)
+            return link
+        except NetworkError as exc:
+            # Retry even if the peer is unknown: after a restart of this node, the peer may dial first.
+            raise PeerUnreachableError(
+                f"node {self.peer} cannot be reached", why=str(exc), remedy=exc.remedy, key=exc.key
+            ) from exc
+
+    async def _begin(self, link: Link) -> None:
+        options = self.options
+        if self._end_previous:
+            # A receiver that missed the failure of the previous request would keep its options.
+            await self.client.tell(End(self.id, "failed", None))
+            self._end_previous = False
+        begin = Begin(
+            self.id,
+            link.link_id,
+            options.path,
+            # A source without a name of its own cannot be renamed, only put into a directory.
+            options.into_directory or not name_of(options.paths[0]),
+            options.overwrite,
+            options.on_change,
+            PRIORITIES.index(options.priority),
+            self.id if self.record.pulled else None,
+        )
+        self.destination = (await self.client.ask(begin, Begun)).destination or options.path
+
+    async def _agree_on_dedup(self) -> str:
+        """Name the tenant to the receiver; returns the policy of deduplication that both follow."""
+        options, settings = self.options, self.context.blocks.settings
+        policy, tenant = options.dedup or settings.dedup, options.tenant or settings.tenant
+        # If this node's operator has turned it off, a node that pulls cannot have it either.
+        usable = self.context.blocks.cut is not None and policy != "never"
+        # Within one host copying is faster than hashing, unless an old version of the file is there.
+        near = self.client.on_this_host() and not options.overwrite
+        if not usable or (policy == "auto" and near):
+            policy = "never"
+        if policy == "never" and not self.record.pulled and tenant == settings.tenant:
+            return "never"  # the receiver assumes as much
+        scheme = SCHEME.number if usable else NO_SCHEME
+        try:
+            request = AskDedup(self.id, tenant, policy, scheme, settings.dedup_min_bytes)
+            answer = await self.client.ask(request, Dedup)
+        except UnknownRequestError:
+            return "never"
+        if answer.scheme not in (NO_SCHEME, scheme):
+            raise MessageError("the receiver cuts files in a way that was not offered")
+        return "never" if answer.scheme == NO_SCHEME else answer.policy
+
+    async def _finish(self) -> None:
+        self.change("finishing")
+        # Saved first: after a crash this node must not offer everything again to a receiver that has
+        # forgotten the transfer.
+        await self.save()
+        if self.counters.files_skipped:
+            with contextlib.suppress(UnknownRequestError):
+                await self.client.tell(Skipped(self.id, self.counters.files_skipped, self.skipped))
+        try:
+            await self.client.ask(End(self.id, "done", None), Outcome, within=SYNC_TIMEOUT)
+        except TransferUnknownError:
+            return  # the receiver finished, and was restarted since
+        except PeerUnreachableError:
+            raise  # it may have finished: repeat only this request
+        except NovaCronError:
+            self._all_sent = False  # it has ended the attempt, and needs the entries again
+            raise
+
+    async def _notify_peer(self, message: End | Pause, within: float = GOODBYE_TIMEOUT) -> None:
+        with contextlib.suppress(NovaCronError), trio.move_on_after(within):
+            await self.client.tell(message)
+
+    async def control(self, action: str, limit_bps: int = 0) -> None:
+        if action == "limit":
+            self.options = self.options._replace(limit_bps=limit_bps)
+            self.throttle.share()
+            await self.save()
+        elif action == "cancel":
+            await self._cancel()
+        elif not self.ended and (paused := action == "pause") != self.record.paused:
+            self.record = self.record._replace(paused=paused)
+            self.throttle.pause(paused)
+            self.change("paused" if paused else "waiting" if self.link is None else "moving")
+            await self.save()
+            if self.link is not None:
+                await self._notify_peer(Pause(self.id, self.record.paused), within=5)
+
+    async def _cancel(self) -> None:
+        if self.state == "failed":
+            # The receiver keeps part files for a retry that will not come.
+            await self._notify_peer(End(self.id, "cancelled", None))
+        elif not self.ended:
+            self._running.cancel()
+            await self.over.wait()
+            # Once the caller has its answer, the transfer must not come back even after a crash.
+            await self.save()

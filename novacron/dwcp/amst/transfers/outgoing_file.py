@@ -1,0 +1,284 @@
+"""Sending one file: find out what the receiver has of it, and hand the rest to the link."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import trio
+
+from novacron.dwcp import runs
+from novacron.dwcp.amst.transfers.messages import (
+    MAX_RUNS_BYTES,
+    AskHave,
+    Blocks,
+    BlocksHeld,
+    EntryState,
+    HavePage,
+    Outcome,
+    Start,
+)
+from novacron.dwcp.amst.transfers.sources import SourceFile
+from novacron.dwcp.amst.transfers.transfer import Transfer
+from novacron.dwcp.chunks import find_wrong_chunks, take
+from novacron.dwcp.errors import MessageError, SourceChangedError, SourceReadError
+from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, SCHEME, Block, Range, Tally, pack_places
+from novacron.dwcp.hde.blocks.cutting import BATCH_BLOCKS, Checksums, blocks_of
+from novacron.dwcp.hde.choice import chosen
+from novacron.dwcp.link import Base, Have, Link, Source, chunk_count
+from novacron.dwcp.rates import Bucket, shares
+from novacron.dwcp.tree import compute_root
+from novacron.errors import NovaCronError
+from novacron.record import Record
+
+SMALL_BYTES: Final = 1 << 20
+"""Files up to this size are charged to the rate limit before they start."""
+_GIVE_UP_BYTES: Final = 1 << 30
+"""With the policy auto, no more blocks are offered after so many bytes without a hit: versions and
+clones begin alike, and hashing a whole image in vain costs minutes."""
+
+
+class Terms(Record):
+    """What sender and receiver have agreed on for one attempt."""
+
+    link: Link
+    generation: int
+    chunk_bytes: int
+    dedup: str
+
+
+class Throttle:
+    """Applies the pause and the rate limit of a transfer to its objects on the link."""
+
+    def __init__(self, transfer: Transfer) -> None:
+        self._transfer = transfer
+        self._active = transfer.counters.active
+        self._held_bps = 0
+        self._bucket = Bucket(float(transfer.options.limit_bps), 0.0)
+        self._resumed = trio.lowlevel.ParkingLot()
+
+    @property
+    def allowed_bps(self) -> int:
+        """The lower of the two limits; 0: there is none."""
+        return min(filter(None, (self._transfer.options.limit_bps, self._held_bps)), default=0)
+
+    def hold(self, bytes_per_second: int) -> None:
+        """Set a second limit beside the operator's, for the sake of other traffic; 0: none."""
+        self._held_bps = bytes_per_second
+        self.share()
+
+    def share(self) -> None:
+        """Divide the limit among the objects."""
+        large = [moving for moving, size in self._active.items() if size > SMALL_BYTES]
+        part = shares(self.allowed_bps, len(large), len(large) < len(self._active))
+        for moving in large:
+            moving.limit(part)
+        self._bucket.change(float(part), trio.current_time())
+
+    def pause(self, paused: bool) -> None:
+        for moving in self._active:
+            moving.pause(paused)
+        self._resumed.unpark_all()
+
+    async def wait_unpaused(self) -> None:
+        while self._transfer.record.paused:
+            await self._resumed.park()
+
+    async def admit(self, size: int) -> None:
+        """Wait until a file of *size* bytes may start."""
+        if self.allowed_bps and size <= SMALL_BYTES:
+            self.share()
+            await trio.sleep(self._bucket.take(size, trio.current_time()))
+        await self.wait_unpaused()
+
+
+class OutgoingFile:
+    """The open *file* on its way. Methods raise SourceChangedError, SourceReadError or OSError about
+    the file, and any other NovaCronError about the receiver or the link."""
+
+    def __init__(
+        self, transfer: Transfer, throttle: Throttle, terms: Terms, file: SourceFile
+    ) -> None:
+        self._transfer = transfer
+        self._throttle = throttle
+        self._terms = terms
+        self._file = file
+        self._entry = file.entry
+        self._chunks = chunk_count(file.entry.size, terms.chunk_bytes)
+        self._have: Have | None = None
+        """The whole chunks that the receiver has."""
+        self._parts: Sequence[Range] = ()
+        """The ranges that it has of other chunks."""
+
+    async def send(self, number: int, state: EntryState) -> bytes:
+        """Send what is missing as object *number*; returns the tree hash of the file."""
+        deduplicated = await self._find_held(state)
+        self._transfer.counters.deduplicated += deduplicated
+        try:
+            leaves = await self._send_chunks(number) if self._entry.size else array("I")
+            root = await compute_root(self._entry.size, self._terms.chunk_bytes, leaves)
+            self._file.check_unchanged()  # after the last read: later changes do no harm
+        except SourceChangedError:
+            self._transfer.counters.deduplicated -= deduplicated
+            raise
+        return root
+
+    async def _send_chunks(self, number: int) -> array[int]:
+        entry, transfer, throttle = self._entry, self._transfer, self._throttle
+        await throttle.admit(entry.size)
+        source = Source(
+            entry.size,
+            self._file.descriptor,
+            sparse=entry.sparse,
+            coding=chosen(transfer.options.codec, transfer.context.coding),
+            base=Base(number, held=self._parts) if self._parts else None,
+        )
+        moving = self._terms.link.send_object(
+            number,
+            self._terms.generation,
+            source,
+            chunk_bytes=self._terms.chunk_bytes,
+            priority=transfer.options.traffic,
+            have=self._have,
+        )
+        transfer.counters.active[moving] = entry.size
+        try:
+            if throttle.allowed_bps:
+                throttle.share()
+            await moving.wait()
+            transfer.counters.count_parts(sum(size for _, size in self._parts))
+            return moving.leaves(0, self._chunks)
+        except SourceReadError:
+            self._file.check_unchanged()  # if it was truncated, that is the better reason
+            raise
+        finally:
+            await moving.aclose()
+            transfer.counters.absorb(moving)
+            if throttle.allowed_bps:
+                throttle.share()
+
+    async def _find_held(self, state: EntryState) -> int:
+        """Learn what the receiver has from an earlier attempt or in other files; returns the bytes of
+        whole chunks that it found in other files."""
+        if state.state == "wanted" and not state.held:
+            return 0
+        known = Checksums(self._entry.size, self._terms.chunk_bytes)
+        if state.state == "wanted":
+            await self._compare(known)
+            return 0
+        if self._terms.dedup == "never":
+            raise MessageError("the receiver asks for blocks, which was not agreed on")
+        tally = await self._offer_blocks(known)
+        claimed = await self._compare(known)
+        if "delta" in self._terms.link.codecs:
+            self._parts = tally.ranges(claimed)
+        return tally.whole_bytes(self._have.bits) if self._have is not None else 0
+
+    async def _offer_blocks(self, known: Checksums) -> Tally:
+        """Send the hashes of the file's blocks, page by page. Fills *known* on the way."""
+        entry, transfer, library = self._entry, self._transfer, self._transfer.context.blocks
+        assert library.cut is not None
+        blocks = blocks_of(self._file.descriptor, entry.size, library.cut, checksums=known)
+        tally = Tally(entry.size, self._terms.chunk_bytes)
+
+        async def offer(page: list[Block], begin: int, end: int, last: bool) -> None:
+            places, digests = pack_places(page, begin), b"".join(digest for _, _, digest in page)
+            message = Blocks(transfer.id, entry.position, begin, end, places, digests, last)
+            # Before it answers the first page, the receiver indexes the file that it will overwrite.
+            read = MAX_BLOCKS * SCHEME.maximum if begin else 2 * entry.size
+            answer = await transfer.client.ask(message, BlocksHeld, disk_bytes=read)
+            if len(answer.held) != runs.bitmap_bytes(len(page)):
+                raise MessageError("the receiver answered for other blocks than were offered")
+            tally.add(page, answer.held)
+
+        page: list[Block] = []
+        await self._cut_page(blocks, page)
+        begin = 0
+        while len(page) == MAX_BLOCKS:
+            await self._throttle.wait_unpaused()
+            end = sum(page[-1][:2])
+            following: list[Block] = []
+            # The next page is cut while the receiver searches.
+            await _together(
+                partial(offer, page, begin, end, False), partial(self._cut_page, blocks, following)
+            )
+            begin, page = end, following
+            if self._terms.dedup != "always" and not tally.hits and end >= _GIVE_UP_BYTES:
+                transfer.log.info("the receiver holds nothing of %s", entry.path)
+                return tally
+        await self._throttle.wait_unpaused()
+        await offer(page, begin, entry.size, True)
+        tally.finish(entry.size)
+        return tally
+
+    async def _cut_page(self, blocks: Iterator[Block], page: list[Block]) -> None:
+        rest, threads = islice(blocks, MAX_BLOCKS), self._transfer.context.blocks.threads
+        try:
+            while batch := await trio.to_thread.run_sync(take, rest, BATCH_BLOCKS, limiter=threads):
+                page += batch
+        except (OSError, EOFError) as exc:
+            self._file.check_unchanged()  # if it was truncated, that is the better reason
+            raise SourceReadError(f"cannot read {self._file.path!r}", why=str(exc)) from exc
+
+    async def _compare(self, known: Checksums) -> bytearray:
+        """Compare the receiver's chunks with the source, have it drop those that differ and expect the
+        rest. Reads only chunks that are not *known*. Returns the bitmap of all that it claimed."""
+        entry, transfer, chunks = self._entry, self._transfer, self._chunks
+        claimed, leaves = await self._ask_have()
+        unknown = runs.difference(claimed, known.bits)
+        wrong = await find_wrong_chunks(
+            self._file.descriptor,
+            entry.size,
+            self._terms.chunk_bytes,
+            runs.runs_of(unknown, chunks),
+            leaves,
+            transfer.context.checks,
+        )
+        for first, count in runs.runs_of(runs.difference(claimed, unknown), chunks):
+            wrong += [(i, 1) for i in range(first, first + count) if leaves[i] != known.leaves[i]]
+        dropped = runs.bits_of(wrong, chunks)
+        packed = runs.pack_runs(runs.runs_of(dropped, chunks))
+        drop_all = len(packed) > MAX_RUNS_BYTES
+        start = Start(transfer.id, entry.position, drop_all, b"" if drop_all else packed)
+        await transfer.client.ask(start, Outcome, disk_bytes=entry.size)
+        if not drop_all:
+            self._have = Have(runs.difference(claimed, dropped), leaves)
+        return claimed
+
+    async def _ask_have(self) -> tuple[bytearray, array[int]]:
+        """The bitmap of the receiver's chunks, and their checksums."""
+        held = bytearray(runs.bitmap_bytes(self._chunks))
+        leaves = array("I", bytes(4)) * self._chunks
+        request = AskHave(self._transfer.id, self._entry.position, 0)
+        while True:
+            page = await self._transfer.client.ask(request, HavePage)
+            try:
+                found = list(runs.unpack_runs(page.runs, self._chunks))
+                runs.place_leaves(page.leaves, found, leaves)
+            except ValueError as exc:
+                raise MessageError("the receiver sent a bad set of chunks", why=str(exc)) from exc
+            for first, count in found:
+                runs.set_run(held, first, count)
+            if not request.first < page.next < self._chunks:
+                return held, leaves
+            request = request._replace(first=page.next)
+
+
+async def _together(*steps: Callable[[], Awaitable[None]]) -> None:
+    """Run *steps* at once. The first error is raised bare: in a group it would not count as retryable."""
+    failures: list[NovaCronError] = []
+
+    async def run(step: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await step()
+        except NovaCronError as exc:
+            failures.append(exc)
+
+    async with trio.open_nursery() as nursery:
+        for step in steps:
+            nursery.start_soon(run, step)
+    if failures:
+        raise failures[0]

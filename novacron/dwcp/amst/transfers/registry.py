@@ -1,0 +1,116 @@
+"""The transfers that a node knows: running, interrupted, and the last that ended."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, TypeVar
+
+import trio
+
+from novacron import spans
+from novacron.dwcp.amst.transfers.attempt import open_sources
+from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
+from novacron.dwcp.amst.transfers.outgoing import Outgoing
+from novacron.dwcp.amst.transfers.store import KEPT_ENDED, UNFINISHED, TransferRecord
+from novacron.dwcp.amst.transfers.transfer import TRANSFERS, Transfer
+from novacron.dwcp.errors import TransferRefusedError, TransferUnknownError
+from novacron.observe import Gauge
+
+MIN_PREFIX: Final = 4
+"""Digits of an id that name a transfer."""
+
+STATES: Final = Gauge(
+    "novacron_dwcp_transfers", "Transfers that are not over, by state.", ("state",)
+)
+
+T = TypeVar("T", bound=Transfer)
+
+
+class Registry:
+    def __init__(self) -> None:
+        self._transfers: dict[bytes, Transfer] = {}
+        for role in (Outgoing.role, Incoming.role):
+            # Prometheus sees no increase in a series that begins with 1.
+            TRANSFERS.inc(role, "failed", by=0)
+
+    def __iter__(self) -> Iterator[Transfer]:
+        """Newest first."""
+        return iter(sorted(self._transfers.values(), key=lambda found: -found.record.created_at))
+
+    def all(self, kind: type[T]) -> list[T]:
+        return [transfer for transfer in self if isinstance(transfer, kind)]
+
+    def claim(self, kind: type[T], peer: str, id: bytes) -> T | None:
+        """The transfer that *peer* wants to start, if it exists. Raises TransferRefusedError."""
+        found = self._transfers.get(id)
+        if found is not None and (not isinstance(found, kind) or found.peer != peer):
+            raise TransferRefusedError("the transfer's id is another one's")
+        return found
+
+    def of_peer(self, kind: type[T], peer: str, id: bytes) -> T:
+        """Raises TransferUnknownError: this node has no such transfer with *peer*."""
+        found = self._transfers.get(id)
+        if not isinstance(found, kind) or found.peer != peer:
+            raise TransferUnknownError(f"the {kind.role} does not know the transfer")
+        return found
+
+    def find(self, text: str) -> Transfer:
+        """The one transfer whose id begins with *text*. Raises TransferUnknownError."""
+        found = [
+            each
+            for each in self
+            if len(text) >= MIN_PREFIX and each.record.id.startswith(text.lower())
+        ]
+        if len(found) != 1:
+            raise TransferUnknownError(
+                f"{text!r} may be any of {len(found)} transfers"
+                if found
+                else f"no transfer {text!r}",
+                remedy=f"give {MIN_PREFIX} or more digits of the id of a listed transfer",
+            )
+        return found[0]
+
+    def add(self, transfer: Transfer) -> None:
+        """Replaces a failed transfer of the same id. Starts the task of one that this node drives."""
+        self._transfers[transfer.id] = transfer
+        transfer.notify = self._changed
+        self._changed()
+        if isinstance(transfer, Outgoing | Pulled) and not transfer.ended:
+            spans.within(transfer.span).run(transfer.context.start, transfer.run)
+
+    def remove(self, transfer: Transfer) -> None:
+        if self._transfers.get(transfer.id) is transfer:
+            del self._transfers[transfer.id]
+        self._changed()
+
+    async def launch(
+        self, kind: type[Outgoing | Pulled], context: Context, record: TransferRecord
+    ) -> Transfer:
+        """Store and start a new transfer. If an equal one is running, return that; if it failed, take
+        over its id, since the receiver has kept its part files.
+
+        Raises:
+          SourceInvalidError, SourceReadError, PathDeniedError: a path cannot be sent.
+          OSError: the record cannot be stored.
+        """
+        equal = next((each for each in self.all(kind) if each.record.same == record.same), None)
+        if equal is not None and not equal.ended:
+            return equal
+        if equal is not None and equal.state == "failed":
+            record = record._replace(id=equal.record.id, prefix=equal.record.prefix, again=True)
+        transfer = kind(context, record._replace(chunk_bytes=context.settings.chunk_bytes))
+        if kind is Outgoing:
+            async with open_sources(transfer):
+                pass  # the caller learns at once what cannot be sent
+        await trio.to_thread.run_sync(transfer.store.save, transfer.record)
+        self.add(transfer)
+        return transfer
+
+    def _changed(self) -> None:
+        transfers = self._transfers.values()
+        for state in UNFINISHED:
+            STATES.set(sum(each.state == state for each in transfers), state)
+        ended = [each for each in transfers if each.ended]
+        for old in sorted(ended, key=lambda each: each.record.finished_at or 0.0)[:-KEPT_ENDED]:
+            del self._transfers[old.id]
