@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 LOOK: Final = 10.0
 """Seconds between two looks at how the bandwidth model does."""
 FEWEST_PREDICTIONS: Final = 300
-"""Of bandwidth, before their loss counts."""
+"""Predictions of bandwidth that must be made before their loss counts."""
 AGAIN: Final = 900.0
 """Seconds until a drifted bandwidth model is tried again, and between two judgements of the lifetimes."""
 

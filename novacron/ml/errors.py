@@ -1,4 +1,4 @@
-"""What goes wrong with models."""
+"""Errors of models."""
 
 from __future__ import annotations
 

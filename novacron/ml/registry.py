@@ -86,7 +86,7 @@ class Registry:
         return [SHIPPED, *(kept["versions"] if kept else ())]
 
     def note(self, promoted: Sequence[str]) -> None:
-        """What :meth:`promoted` is to say. Raises ModelUnavailableError."""
+        """Store the value that :meth:`promoted` returns. Raises ModelUnavailableError."""
         with self._writing():
             write_sealed(self._promotions, {"versions": list(promoted[1:][-KEPT:])})
 

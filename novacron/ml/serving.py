@@ -81,7 +81,7 @@ class Served:
 
     @property
     def model(self) -> Any:
-        """What is to predict now; None: simple rules."""
+        """The model to predict with now; None: simple rules."""
         return None if self._drift else self.loaded
 
     @property

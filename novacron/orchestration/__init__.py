@@ -1,2 +1,2 @@
-"""What this node does about its virtual machines: durable tasks, and the agent that holds each
+"""Manages this node's virtual machines: durable tasks, and the agent that holds each
 machine to the state its operator wants."""

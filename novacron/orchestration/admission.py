@@ -152,7 +152,7 @@ class Admission:
 async def check_ports(
     machine: Machine, others: Iterable[Machine], before: Machine | None = None
 ) -> None:
-    """That every port *machine* publishes is free on this host.
+    """Check that every port *machine* publishes is free on this host.
 
     Args:
       before: The same machine as it runs now, with ports that it holds itself.

@@ -34,7 +34,7 @@ pool; doubled each time it does so again, so that a disk that stays nearly full 
 and go."""
 MOST_DOUBLINGS = 6
 CONSOLE_BYTES = 4 * MIB
-"""What is kept of a console's log at least; at twice that its beginning goes."""
+"""At least this much of a console's log is kept; at twice that its beginning goes."""
 TRIM = 60.0
 READY_LOOK = 0.25
 

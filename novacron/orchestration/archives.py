@@ -18,7 +18,7 @@ import trio
 from novacron.orchestration.admission import Admission
 from novacron.orchestration.blueprint import new_mac
 from novacron.orchestration.inventory import Inventory
-from novacron.orchestration.outcome import check_done
+from novacron.orchestration.kept_task import check_done
 from novacron.orchestration.power import Power
 from novacron.orchestration.requests import DeleteSnapshot, TakeSnapshot
 from novacron.orchestration.snapshots import Snapshots, as_it_was

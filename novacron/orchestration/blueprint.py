@@ -99,7 +99,7 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Machi
 
 
 def new_mac() -> str:
-    """Of QEMU's own range, at random: two machines of a cluster meet once in thousands of years."""
+    """A random address in QEMU's own range: two machines of a cluster meet once in thousands of years."""
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 

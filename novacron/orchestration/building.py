@@ -45,7 +45,7 @@ class Building:
         tasks.undo("remove_machine", self.remove)
 
     async def check(self, machine: Machine) -> None:
-        """That its files could be made now.
+        """Check that the files of *machine* could be made now.
 
         Raises VmError: no room, no pool, no firmware, keys or user data that nobody could use.
         """

@@ -273,7 +273,7 @@ class Orchestration(Announcer, ObservableComponent):
         return {"pools": await self._parts.pools_view()}
 
     async def capacity(self) -> JsonObject:
-        """What this host has for machines, what they have of it, and what runs them."""
+        """This host's capacity, the part that machines use, and its QEMU."""
         assert self._parts is not None
         parts = self._parts
         found = parts.admission.view(parts.power.running())

@@ -1,4 +1,4 @@
-"""What changed on this node, numbered: whoever knows a number can ask for what came after it."""
+"""The numbered feed of changes on this node: whoever knows a number can ask for what came after it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Events:
 
     @property
     def number(self) -> int:
-        """Of the next event: as long as it is the same, nothing has changed."""
+        """The number of the next event: as long as it is the same, nothing has changed."""
         return self._next
 
     def publish(self, kind: str, subject: str, name: str, **data: Any) -> None:

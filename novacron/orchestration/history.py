@@ -1,4 +1,4 @@
-"""What the host and its machines used in the last hour and day, as means over fixed steps. Pure."""
+"""The usage of the host and its machines in the last hour and day, as means over fixed steps. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operators do with images: bring them here, look at them, delete them."""
+"""Operations on images: bring them here, look at them, delete them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from novacron.vm.layers import standing_on
 from novacron.vm.pools import Pools
 
 ATTEMPTS = 3
-"""Of a download: a web server that hangs up is asked again."""
+"""Attempts at a download: a web server that hangs up is asked again."""
 
 
 class Images:

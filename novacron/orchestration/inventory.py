@@ -30,7 +30,7 @@ class Inventory:
         self._machines: dict[str, Machine] = {}
         self._images: dict[str, Image] = {}
         self.other_users: Callable[[Image], list[str]] = lambda image: []
-        """What needs an image here without being a machine of this node."""
+        """Users of images that are not machines of this node."""
 
     async def open(self) -> None:
         for body in await self._records.load("machine"):

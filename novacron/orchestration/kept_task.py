@@ -1,4 +1,4 @@
-"""What is kept of a task."""
+"""The stored record of a task."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pydantic import Field
 from novacron.component import JsonObject
 from novacron.orchestration.pace import Progress
 from novacron.vm.description import Stored, new_id
+from novacron.vm.errors import VmError
 
 
 class Undo(Stored):
@@ -28,7 +29,7 @@ class Task(Stored):
     """Name of the machine or image, for people."""
     arguments: dict[str, Any] = Field(default_factory=dict)
     holds: tuple[str, ...] = ()
-    """What no other task may work on meanwhile: ids of machines and images."""
+    """The resources that no other task may work on meanwhile: ids of machines and images."""
     caller: str = ""
     state: str = "waiting"
     created_at: float = Field(default_factory=time.time)
@@ -46,7 +47,7 @@ class Task(Stored):
     result: dict[str, Any] = Field(default_factory=dict)
 
     def view(self) -> JsonObject:
-        """What is shown of it."""
+        """The task as callers see it."""
         return {
             "id": self.id,
             "kind": self.kind,
@@ -62,3 +63,14 @@ class Task(Stored):
             "error": self.error,
             "result": self.result,
         }
+
+
+def check_done(task: Task) -> None:
+    """Raises VmError: it failed, or was cancelled."""
+    if task.state != "done":
+        error = task.error or {}
+        raise VmError(
+            error.get("what") or f"{task.kind} of {task.subject} was {task.state}",
+            why=error.get("why", ""),
+            remedy=error.get("remedy", ""),
+        )

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from novacron.placement.lifetimes import Curves
 
 KEPT_LIVES: Final = 10_000
-"""Of deleted machines. Each takes the slot that its id falls on, so old ones give way by and by."""
+"""How many lifetimes of deleted machines are kept. Each takes the slot that its id falls on, so old
+ones give way by and by."""
 SERIES_SECONDS: Final = 300.0
 """Machines are a series if their names differ in digits only and they were made within this time."""
 
@@ -95,7 +96,7 @@ class Learning:
         return await self.ml.engine()
 
     async def lives(self) -> list[tuple[int, float, bool]]:
-        """Of the machines that are here, and of those that were deleted here."""
+        """The lifetimes of this node's machines, present and deleted."""
         ended = await self._records.load("life")
         present = list(map(life_of, self._inventory.machines.values()))
 

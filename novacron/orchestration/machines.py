@@ -1,5 +1,5 @@
-"""What operators do with virtual machines. Every request is checked whole before anything is made;
-what takes time, or has effects on disk, becomes a task."""
+"""Operations on virtual machines: list, create, start, stop, edit, delete. Every request is checked
+whole before anything is made; what takes time, or has effects on disk, becomes a task."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ _AT_ONCE = {
     "on_host_shutdown",
     "replicate_seconds",
 }
-"""What may change under a running machine."""
+"""The fields that may change while a machine runs."""
 
 
 class Machines:

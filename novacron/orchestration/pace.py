@@ -36,7 +36,7 @@ UNKNOWN = Speed()
 
 
 class Pace:
-    """Of steps towards a total, from how they come."""
+    """The speed of work towards a total, estimated from its steps."""
 
     def __init__(self) -> None:
         self._what: tuple[str, int] = ("", 0)
@@ -61,7 +61,8 @@ class Pace:
 
 
 class RoundsPace:
-    """Of the memory of a guest that writes to it meanwhile: each round sends what the one before left."""
+    """The speed of sending memory that the guest keeps writing to: each round sends what the one before
+    left."""
 
     def __init__(self) -> None:
         self._round = 0

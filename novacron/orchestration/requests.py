@@ -1,4 +1,4 @@
-"""What can be asked of virtual machines, images and tasks: one record for each request, the same from
+"""Requests about virtual machines, images and tasks: one record for each request, the same from
 the interface that takes it to the code that does it.
 
 A field that a route names in its path has the path's name. Annotations are objects, not strings:
@@ -141,7 +141,7 @@ class CreateVm(Request):
 
 
 class EditVm(OfVm):
-    """What is to be another way; null: as it is."""
+    """The settings to change; null: as it is."""
 
     name: Name | None = Field(None, description="Its new name.")
     cpus: int | None = Field(None, ge=1, le=255, description="Virtual processors.")
@@ -326,7 +326,7 @@ class ReadUsage(Request):
 
 
 class ReadVmUsage(ReadUsage, OfVm):
-    """What a machine has used."""
+    """Read a machine's use of resources."""
 
 
 class OpenConsole(OfVm):

@@ -253,7 +253,7 @@ class Tasks:
         return _view(entry)
 
     def busy(self, id: str) -> str:
-        """What is being done to the machine or image *id*, or an empty text."""
+        """The kind of task that works on the machine or image *id*, or an empty text."""
         return next(
             (
                 entry.task.kind
@@ -264,8 +264,8 @@ class Tasks:
         )
 
     def all_busy(self) -> dict[str, str]:
-        """What is being done, by the id of what it is done to: the first that a task holds. It only needs
-        the others to stay as they are."""
+        """The kinds of the running tasks, by the id of their subject: the first that a task holds. It
+        only needs the others to stay as they are."""
         return {
             id: entry.task.kind
             for entry in self._entries.values()
@@ -471,7 +471,7 @@ def _error(exc: NovaCronError) -> dict[str, str]:
 
 
 def _cause(exc: Exception) -> Exception:
-    """What went wrong, out of the groups that nurseries of a handler wrap it in."""
+    """Unwrap the error from the exception groups of a handler's nurseries."""
     while isinstance(exc, ExceptionGroup) and len(exc.exceptions) == 1:
         exc = exc.exceptions[0]
     return exc

@@ -1,4 +1,4 @@
-"""What the host and each running machine use, sampled for the metrics and for graphs."""
+"""Samples the usage of the host and of each running machine, for metrics and graphs."""
 
 from __future__ import annotations
 

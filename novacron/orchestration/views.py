@@ -18,11 +18,11 @@ _DOING = {
     "vm.start": "starting",
     "vm.stop": "stopping",
 }
-"""What a machine that does not run is called while a task works on it."""
+"""The state shown for a stopped machine while a task works on it."""
 
 
 def summary(machine: Machine, power: Power, busy: str, accelerator: str) -> JsonObject:
-    """What a list shows of it."""
+    """The fields of a machine in a list."""
     guest = power.guests.get(machine.id)
     started = guest.started_at if guest else None
     return {
@@ -64,7 +64,7 @@ def summary(machine: Machine, power: Power, busy: str, accelerator: str) -> Json
 def details(
     machine: Machine, guest: Guest | None, used: dict[str, int], directory: str
 ) -> JsonObject:
-    """What only a look at one machine shows. *used*: bytes that each disk takes, by its id."""
+    """The further fields in the view of one machine. *used*: bytes that each disk takes, by its id."""
     return {
         "disks": [
             {

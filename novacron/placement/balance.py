@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from novacron.placement.core import Fleet
 
 WORTH = 0.05
-"""Of a host's processors or memory: what a move has to gain at least."""
+"""A share of a host's processors or memory: what a move has to gain at least."""
 RULE = 1.0
-"""What it gains that two machines are apart which are to be."""
+"""The gain from separating two machines that should be apart."""
 
 
 class Placed(Record):

@@ -22,21 +22,22 @@ from novacron.record import Record
 Column = NDArray[Any]
 """A value of each host."""
 Term = Callable[["Fleet", Need], Column | None]
-"""What each host costs a machine, 0 at least; None: it is all the same to this one."""
+"""The cost of each host for a machine, 0 at least; None: it is all the same to this one."""
 
 ORDER = "order"
-"""What decided where all terms are equal."""
+"""The reason given when all terms are equal."""
 ONLY = "room"
-"""What decided where no other host will do."""
+"""The reason given when no other host fits."""
 GROUPS = 5
-"""Of hosts that are about as full: the first one that has room is taken from the fullest. That needs fewer hosts
-than either first-fit or best-fit alone; see ``python -m bench place``."""
+"""The number of groups of hosts that are about equally full: the first one that has room is taken from
+the fullest. That needs fewer hosts than either first-fit or best-fit alone; see ``python -m bench
+place``."""
 STEPS = 100
 """How finely hosts are told apart that are too full. What nobody would notice decides nothing."""
 ROUNDING = 1e-6
 EXCHANGE_BITS = 8e6
-"""What two machines that work together are taken to send each other at a time: a fast link may be worth more than
-a short one."""
+"""The assumed size of one exchange between two machines that work together: a fast link may be worth
+more than a short one."""
 FAR = 1e6
 """Seconds to a host that nothing is known about."""
 

@@ -1,4 +1,4 @@
-"""What a decision is made of: hosts, and machines that need one."""
+"""The inputs of a placement: hosts, and machines that need one."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Host(Record):
     memory_bytes: float
     """Memory that machines can have there without any being promised twice."""
     free: Mapping[str, float]
-    """What machines may still be promised, its reserve left out: processors, memory, network, and space in
+    """The resources that are still available, without the reserve: processors, memory, network, and space in
     each pool. What is not named here it does not have."""
     used_cpus: float = 0.0
     """Promised, or busy where that is more."""
@@ -35,7 +35,7 @@ class Host(Record):
     barred: str = ""
     """Why it takes no machines; empty: it does."""
     features: Set[str] = frozenset()
-    """Of its processors."""
+    """The features of its processors."""
     labels: Mapping[str, str] = {}
     data: Set[str] = frozenset()
     """Keys of what is at hand there, see :attr:`Need.data`."""
@@ -44,11 +44,11 @@ class Host(Record):
     links: Mapping[str, float] = {}
     """Id of another host to the seconds there and back."""
     link_bps: float = inf
-    """Of its network."""
+    """The speed of its network."""
 
 
 class Demands(Record):
-    """What a host is or is not, whatever runs there. Equal ones are judged once for all hosts."""
+    """Properties that a host must have, whatever runs there. Equal ones are judged once for all hosts."""
 
     on: str = ""
     """Id or name of the only host that will do."""
@@ -64,7 +64,7 @@ class Need(Record):
 
     name: str
     amounts: Mapping[str, float]
-    """Of what :attr:`Host.free` names: processors and memory at least."""
+    """Amounts of the resources in :attr:`Host.free`: processors and memory at least."""
     demands: Demands = ANYWHERE
     near: Set[str] = frozenset()
     """Names of machines that it works with."""

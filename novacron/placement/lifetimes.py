@@ -41,7 +41,7 @@ def kind_of(cpus: float, memory_bytes: float, rank: int) -> int:
 
 
 class Lives(Record):
-    """What was seen of machines: a value of each."""
+    """Observed lifetimes of machines: a value of each."""
 
     kinds: Array
     seconds: Array
@@ -75,7 +75,7 @@ class Curves:
 
     @classmethod
     def ageless(cls, lives: Lives) -> Curves:
-        """What curves have to beat: neither kind nor age says anything."""
+        """The baseline that curves have to beat: neither kind nor age says anything."""
         rate = (lives.ended.sum() + UNSEEN) / (lives.seconds.sum() + AGES[1])
         return cls(numpy.tile(rate * WIDTHS, (KINDS, 1)))
 
@@ -123,7 +123,8 @@ def _located(seconds: Array) -> tuple[Array, Array]:
 AHEAD = numpy.array([0.0, *(900.0 * 2**power for power in range(8))])
 """Seconds from now at which a host may be empty: now, and a quarter of an hour to 32 hours."""
 STEPS = 300
-"""Of a chance. Hosts within one step are filled in their order, which keeps the last ones empty."""
+"""The resolution of a probability. Hosts within one step are filled in their order, which keeps the
+last ones empty."""
 WEIGHTS = STEPS * AHEAD**2 / (AHEAD**2).sum() + (AHEAD == 0)
 """Late moments count most: a host that is empty soon is filled again anyway. One that is empty now
 costs a step more than any other."""

@@ -1,16 +1,16 @@
-"""What a guest sees of its processor: as much as every host has that it may ever move to."""
+"""The processor model of guests: as much as every host has that it may ever move to."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Set
 
 BASE = "Westmere"
-"""What x86 hosts of the last fifteen years have."""
+"""A model that x86 hosts of the last fifteen years support."""
 _V3 = ("avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave")
 _V4 = ("avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl")
 LEVELS = ((*_V3, *_V4), _V3)
-"""Of the x86-64 psABI, the highest first: what each adds to :data:`BASE`. Models of QEMU would do for processors
-of one maker only: they name features that the others lack."""
+"""The levels of the x86-64 psABI, the highest first: what each adds to :data:`BASE`. Models of QEMU
+would do for processors of one maker only: they name features that the others lack."""
 
 
 def highest_model(hosts: Iterable[Set[str]]) -> str:
@@ -24,5 +24,5 @@ def highest_model(hosts: Iterable[Set[str]]) -> str:
 
 
 def features(model: str) -> frozenset[str]:
-    """What a host must have for *model*, as far as its name says it."""
+    """The features that *model* needs, as far as its name tells."""
     return frozenset(part[1:] for part in model.split(",") if part.startswith("+"))

@@ -23,7 +23,7 @@ def unfit(host: Host, demands: Demands) -> str:
 
 
 def lacking(free: Mapping[str, float], amounts: Mapping[str, float]) -> str:
-    """What of *amounts* is not *free*; empty: all is."""
+    """The resource of *amounts* that exceeds *free*; empty: all is."""
     for name, amount in amounts.items():
         left = free.get(name, -1.0)
         if left < amount:

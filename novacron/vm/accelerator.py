@@ -22,7 +22,7 @@ thousands, and emulation by QEMU is faster than that."""
 
 
 class Accelerator(Record):
-    """What guests run on."""
+    """KVM or emulation, with the reason."""
 
     name: str
     """``kvm`` or ``tcg``, as QEMU calls them."""
@@ -31,7 +31,7 @@ class Accelerator(Record):
 
 
 async def probe(wanted: str, launcher: Launcher) -> Accelerator:
-    """What ``vm.accelerator`` comes to on this host.
+    """Resolve ``vm.accelerator`` for this host.
 
     That the device is there says nothing, so a short guest is timed. The launcher runs it, with the
     rights that QEMU will have; one that never ends costs this call its deadline and nobody anything
@@ -55,7 +55,7 @@ async def probe(wanted: str, launcher: Launcher) -> Accelerator:
 
 
 def judge(said: str) -> Accelerator:
-    """What the answer of the probing program, one line, means."""
+    """Interpret the line that the probing program printed."""
     step, _, result = said.strip().partition(": ")
     if step == "microseconds" and result.isdecimal():
         taken = int(result)

@@ -184,11 +184,11 @@ class Unpacked(Record):
     machine: Machine
     """Under its new id, its disks in their places. Name, ports and addresses may be taken here."""
     images: tuple[Image, ...]
-    """Of kernel and initrd, new on this host."""
+    """The images of kernel and initrd that are new on this host."""
 
 
 def boot_image_id(machine: str, part: str) -> str:
-    """Of the ``kernel`` or ``initrd`` that comes with the archive of *machine*: known before."""
+    """The image id for the ``kernel`` or ``initrd`` in the archive of *machine*: known before."""
     return str(uuid.uuid5(uuid.UUID(machine), part))
 
 
@@ -233,7 +233,7 @@ class _Contents(Record):
 
 
 def _contents(path: Path, name: str) -> _Contents:
-    """What the archive holds, checked against its own description. Blocks."""
+    """The contents of the archive, checked against its own description. Blocks."""
     with open(path, "rb") as file:
         head = file.read(512)
         for magic, title, command in PACKED:
@@ -322,7 +322,7 @@ def _read_description(data: bytes, name: str) -> Machine:
 
 
 def _words(machine: Machine) -> list[tuple[str, list[str]]]:
-    """What of the description becomes part of QEMU's options, and how it may look."""
+    """The fields of the description that become QEMU options, with their allowed forms."""
     ports = [port for nic in machine.nics for port in nic.publish]
     return [
         (NAME_PATTERN, [machine.name]),

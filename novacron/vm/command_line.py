@@ -23,8 +23,8 @@ MEMORY_DESCRIPTOR = 3
 FIRST_TAP_DESCRIPTOR = 4
 
 CPU_MODEL = "Westmere"
-"""Of machines that name none: what x86 hosts of the last fifteen years have, with AES. A guest may
-depend on whatever it once saw, so a better one is the operator's choice."""
+"""The processor model of machines that name none: what x86 hosts of the last fifteen years have, with
+AES. A guest may depend on whatever it once saw, so a better one is the operator's choice."""
 
 SCREEN_SLOT, SERIAL_SLOT, BALLOON_SLOT, RANDOM_SLOT = 2, 7, 8, 9
 FIRST_DISK_SLOT, LAST_DISK_SLOT, SEED_SLOT = 10, 27, 28
@@ -34,7 +34,7 @@ ODD_MEMORY = 8 * KIB
 
 
 class Surroundings(Record):
-    """What is not the machine's own: this host's QEMU, and where its files lie."""
+    """The host's part of a command line: this host's QEMU, and where its files lie."""
 
     qemu: str
     """Its program."""

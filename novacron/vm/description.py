@@ -67,7 +67,7 @@ class Nic(Stored):
 
 
 class Hardware(Stored):
-    """What a guest sees, and its saved memory is good for."""
+    """The hardware that a guest sees. Saved memory fits only the same hardware."""
 
     cpus: int = 1
     memory_bytes: int
@@ -86,7 +86,7 @@ class Hardware(Stored):
 
 
 class Snapshot(Stored):
-    """What a machine was at one time: the layers below the ones written since, and its memory."""
+    """A machine's state at one time: the layers below the ones written since, and its memory."""
 
     id: str = Field(default_factory=new_id)
     name: str
@@ -98,7 +98,7 @@ class Snapshot(Stored):
     memory: str | None = None
     """File of the saved memory, relative to the pool's directory; None: it was not running."""
     memory_bytes: int = 0
-    """That this file takes."""
+    """The size of that file."""
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
     """The machine's, then; None: as it is now."""
@@ -150,7 +150,7 @@ class Machine(Hardware):
     user_data: str = ""
 
     wanted: Literal["running", "stopped"] = "stopped"
-    """What its operator asked for last."""
+    """The state that the operator asked for last."""
     restart_needed: bool = False
     """Whether it runs, and was changed in what its QEMU takes only when it starts."""
     restart: Literal["always", "on-failure", "no"] = "on-failure"
@@ -166,7 +166,7 @@ class Machine(Hardware):
     where: dict[str, str] = {}
     """Labels that a host must have for it."""
     network_bps: int = 0
-    """What is kept free for it of a host's network."""
+    """The bandwidth that its host reserves for it."""
     on_node_loss: Literal["restart", "wait"] = "wait"
     """Whether another node starts it when its own is lost."""
     replicate_seconds: int = 0
@@ -201,9 +201,9 @@ class Image(Stored):
     """Below the pool's directory of images."""
     format: Literal["qcow2", "raw"]
     sha256: str
-    """Of the file as it came."""
+    """The hash of the file as it was imported."""
     size_bytes: int
-    """Of the disk that it holds."""
+    """The size of the disk in the image."""
     file_bytes: int
     created_at: float = Field(default_factory=time.time)
     source: str = ""

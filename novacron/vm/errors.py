@@ -1,4 +1,4 @@
-"""What can be wrong with a virtual machine, on the axis of what the caller can do about it."""
+"""Errors of virtual machines, sorted by how the caller can react."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a guest may expect of its processor, and what a host cannot give it."""
+"""Compares the processor features that a guest expects with those of this host."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Feature = tuple[str, int, int]
 
 
 async def missing_features(guest: Guest) -> set[Feature]:
-    """What of its processor model this host cannot give the guest."""
+    """The features of the guest's processor model that this host lacks."""
     processors = await guest.execute("query-cpus-fast")
     return _read(await guest.execute("qom-get", _asked(processors[0]["qom-path"])))
 

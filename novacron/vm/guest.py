@@ -102,7 +102,6 @@ class Guest:
         self._kill = kill
         self._monitor: Monitor | None = None
         self._reached = trio.Event()
-        self._events: list[tuple[str, JsonObject]] = []
         self.news = trio.Event()
         """Set by the next event; another one then."""
 
@@ -161,7 +160,7 @@ class Guest:
                 monitor.close()
 
     async def _confirm(self, monitor: Monitor) -> None:
-        """That it is the machine it is taken for: a socket may be another's by now."""
+        """Check that this QEMU runs the expected machine: a socket may be another's by now."""
         found = await monitor.execute("query-uuid")
         if found["UUID"] != self.id:
             raise VmError(f"the monitor of {self.name} is that of another machine, {found['UUID']}")
@@ -223,8 +222,6 @@ class Guest:
                 self._set("stopping", "")
             case "GUEST_PANICKED":
                 self.panicked = True
-        self._events.append((name, data))
-        del self._events[:-64]
         self.news.set()
         self.news = trio.Event()
 
@@ -273,21 +270,6 @@ class Guest:
                 remedy="`novacron vm stop --force` ends it",
             )
         return await self._monitor.execute(command, arguments, **options)
-
-    async def wait_event(
-        self, matches: Callable[[str, JsonObject], bool], within: float
-    ) -> JsonObject:
-        """The data of the next event that *matches*, or of one of the latest.
-
-        Raises VmUnresponsiveError: none came in time, or QEMU ended.
-        """
-        with trio.move_on_after(within):
-            while not self.ended.is_set():
-                for name, data in self._events:
-                    if matches(name, data):
-                        return data
-                await self.news.wait()
-        raise VmUnresponsiveError(f"QEMU of {self.name} does not end what it began")
 
     async def port(self, port: int) -> trio.SocketStream:
         """A connection to a TCP port of the guest. Raises VmUnresponsiveError."""
@@ -357,7 +339,7 @@ class Guest:
 
 
 def _disk_name(block: JsonObject) -> str:
-    """Of an entry of query-block: its device lies at ``/machine/peripheral/device-NAME``."""
+    """The disk's name for an entry of query-block: its device lies at ``/machine/peripheral/device-NAME``."""
     found = re.search(r"device-([^/]+)", block.get("qdev", ""))
     return found[1] if found else "a disk"
 

@@ -61,7 +61,7 @@ class GuestAgent:
             return False
 
     async def call(self, command: str, within: float = DEADLINE, **arguments: Any) -> Any:
-        """What the agent returns to one command.
+        """Send one command to the agent and return its result.
 
         Raises:
           VmUnresponsiveError: there is none, or it does not answer in time.

@@ -1,4 +1,4 @@
-"""Starting the QEMUs of this host, and finding those that run."""
+"""Starts virtual machines (:meth:`Hypervisor.start` launches QEMU), and finds those that run."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ HARDWARE = "hardware.json"
 
 
 class Facts(Record):
-    """What this host runs machines with."""
+    """This host's QEMU and accelerator."""
 
     qemu: Qemu
     accelerator: Accelerator
@@ -147,7 +147,7 @@ class Hypervisor:
         await trio.to_thread.run_sync(path.write_text, text)
 
     async def hardware(self, machine: Machine) -> Hardware:
-        """What the QEMU of *machine* has, its disks as they are now."""
+        """The hardware of the running *machine*, with its current disks."""
         path = self.directory(machine.id) / HARDWARE
         try:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
@@ -189,7 +189,7 @@ class Hypervisor:
         return self._guest(machine, process)
 
     async def how_it_ended(self, id: str) -> str:
-        """Of the last QEMU of machine *id*, which has ended: ``exit 0``, ``signal 9``; empty where
+        """How the last QEMU of machine *id* ended: ``exit 0``, ``signal 9``; empty where
         nobody knows, as after a loss of the launcher."""
         with contextlib.suppress(VmUnavailableError):
             for child in await self._launcher.children():

@@ -6,7 +6,6 @@ import os
 import re
 import time
 import urllib.parse
-from collections.abc import AsyncIterable
 from pathlib import Path
 
 import trio
@@ -14,20 +13,19 @@ import trio
 from novacron.durable import fsync_directory
 from novacron.vm import qemu_img
 from novacron.vm.description import NAME_PATTERN, Image, new_id
-from novacron.vm.download import download
 from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.incoming import Progress, Received, receive
+from novacron.vm.incoming import Received
 from novacron.vm.pools import Pool, Pools, publish
 from novacron.vm.recognition import Found, Kind, recognize
 
 ENDINGS = {"qcow2": ".qcow2", "raw": ".raw"}
 INDEX = ".index"
-"""Of the file that :mod:`novacron.vm.image_index` makes."""
+"""The suffix of the file that :mod:`novacron.vm.image_index` makes."""
 FILE_ENDINGS = re.compile(r"(\.(qcow2?|img|raw|iso|bin|boot|disk))+$", re.I)
 
 
 async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> Found:
-    """What the file is, and that it can be used: for qcow2 also that its tables are sound.
+    """Detect the file's format and check that it can be used: for qcow2 also that its tables are sound.
 
     *kind* as in :func:`novacron.vm.recognition.recognize`.
 
@@ -109,31 +107,6 @@ async def accept(
             await trio.to_thread.run_sync(discard, received)
         raise
     return image
-
-
-async def take_in(
-    pools: Pools,
-    pool: Pool,
-    source: str | AsyncIterable[bytes],
-    *,
-    file_name: str = "",
-    size: int = 0,
-    name: str = "",
-    kind: Kind | None = None,
-    sha256: str = "",
-    id: str = "",
-    progress: Progress | None = None,
-) -> Image:
-    """Get an image from a URL, or from chunks that somebody sends as *file_name*; see
-    :func:`~novacron.vm.incoming.receive`, :func:`~novacron.vm.download.download` and
-    :func:`accept` for what can go wrong."""
-    if sha256:
-        sha256 = read_sha256(sha256)  # before anything moves
-    if isinstance(source, str):
-        received = await download(pools, pool, source, verified=bool(sha256), progress=progress)
-    else:
-        received = await receive(pools, pool, source, file_name, size=size, progress=progress)
-    return await accept(pools, received, name=name, kind=kind, sha256=sha256, id=id)
 
 
 def discard(received: Received) -> None:

@@ -45,7 +45,7 @@ LONGEST_REQUEST = 131072
 LONGEST_ANSWER = 262144
 WATCHED_AT_ONCE = 1000
 LOG_BYTES = 2 * 1024**2
-"""Of a log that is written on; a longer one is put aside, in the place of the one before."""
+"""The size limit of a growing log; a longer one is put aside, in the place of the one before."""
 
 
 class Launch(Record):
@@ -57,7 +57,7 @@ class Launch(Record):
     directory: str
     """Where it runs; it may write there."""
     memory_bytes: int = 0
-    """Of the shared memory that it finds as descriptor 3; 0: none."""
+    """The size of the shared memory that it finds as descriptor 3; 0: none."""
     log: str | None = None
     """File that takes what it says."""
     read_write: tuple[str, ...] = ()
@@ -138,7 +138,7 @@ class Launcher:
                 await trio.to_thread.run_sync(partial(group.admit, path, write=write))
 
     async def output(self, *argv: str) -> str:
-        """What a program says that ends soon, run with the rights that QEMU has.
+        """The output of a short program, run with QEMU's rights.
 
         Raises VmUnavailableError: it cannot be run.
         """
@@ -307,7 +307,7 @@ class Launcher:
                 os.close(log)
 
     async def _run(self, *arguments: str, log: int | None = None) -> str:
-        """What the launcher's program says. It keeps *log* as its output when it stays."""
+        """Run the launcher's program and return its output. It keeps *log* as its output when it stays."""
         output: dict[str, Any] = {"capture_stdout": True} if log is None else {"stdout": log}
         try:
             done = await trio.run_process(

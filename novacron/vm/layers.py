@@ -21,7 +21,7 @@ from novacron.vm.pools import Pool
 from novacron.vm.volumes import directory_of
 
 _HEADER = struct.Struct(">4sIQI")
-"""Of a qcow2 file: its magic, version, and where the name of the file below it stands."""
+"""The header of a qcow2 file: its magic, version, and where the name of the file below it stands."""
 LONGEST_NAME = 1023
 
 
@@ -46,7 +46,7 @@ class Merge(Record):
 
 
 def needed(machine: Machine) -> set[Layer]:
-    """What its disks write to, and what its snapshots show."""
+    """The layers that the machine's disks write to, and those of its snapshots."""
     found = {Layer(disk.pool, disk.file) for disk in machine.disks if disk.kind == "disk"}
     for snapshot in machine.snapshots:
         disks = (snapshot.hardware or machine).disks
@@ -58,7 +58,8 @@ def needed(machine: Machine) -> set[Layer]:
 def next_step(
     below: Mapping[Layer, Layer | None], kept: Collection[Layer], gone: Collection[Layer]
 ) -> Removal | Merge | None:
-    """What brings the layers *below* (each with the one it stands on) nearer to those that are *kept*.
+    """The next merge or removal that reduces the layers *below* (each with its backing layer) to those
+    *kept*.
 
     Only what is *gone* is removed with what it alone shows. All else is merged, which loses nothing
     even where the records are wrong. Pure.

@@ -78,7 +78,7 @@ class OpenFiles:
         }
 
     def node(self, path: Path) -> str | None:
-        """What QEMU calls the file; None: it is not open."""
+        """QEMU's node name for the file; None: it is not open."""
         return self._nodes.get(os.path.normpath(path))
 
 
@@ -87,7 +87,7 @@ async def open_files(guest: Guest) -> OpenFiles:
 
 
 def _path(name: str) -> str:
-    """Of a file that QEMU may name with all its options."""
+    """The path in a file name that QEMU may give with all its options."""
     while name.startswith("json:"):
         options = json.loads(name[5:])
         file = options.get("file", options)

@@ -28,7 +28,7 @@ FIRST_LOOK = 0.2
 QUICK_LOOK = 0.005
 """Seconds between two looks while the guest could already stand still."""
 FIRST_DOWNTIME = 0.25
-"""Of what may be, so much at first: most guests need less than their operator allows."""
+"""The share of the allowed downtime to start with: most guests need less than their operator allows."""
 GROWTH = 1.5
 STALLED = 0.9
 """A round that leaves more than this part of what the best one left has won nothing."""
@@ -41,7 +41,7 @@ LONGEST = 30
 
 
 class Terms(Record):
-    """What the move of a running guest may cost."""
+    """The limits of a live migration."""
 
     downtime: float
     """Seconds it may stand still, as far as QEMU can tell."""
@@ -58,7 +58,7 @@ class Rounds(Record):
     sent_bytes: int
     bytes_per_second: float
     slowed_percent: int
-    """Of its time that the guest loses for it."""
+    """The share of its time that the guest loses to throttling."""
 
 
 class Convergence:

@@ -30,7 +30,7 @@ class Mirror(Record):
     """A disk to be kept equal."""
 
     name: str
-    """Of its export."""
+    """The name of its NBD export."""
     node: str
     """QEMU's name of what the guest writes to."""
     changes_only: bool

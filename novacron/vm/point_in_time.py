@@ -49,7 +49,7 @@ def written(machine: Machine) -> list[Disk]:
 
 
 async def fingerprint(pools: Pools, machine: Machine) -> str:
-    """Of a stopped machine: the same for as long as nothing writes to its disks."""
+    """The fingerprint of a stopped machine: the same for as long as nothing writes to its disks."""
     found = []
     for disk in written(machine):
         status = await trio.Path(pools.get(disk.pool).place(disk.file)).stat()

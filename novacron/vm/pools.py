@@ -38,7 +38,7 @@ Result = TypeVar("Result")
 
 LOCAL = "local"
 MODE = 0o711
-"""Whoever knows a file's name may reach it, if the file's own mode lets them: QEMU runs as another
+"""Anyone who knows a file's name can reach it, if the file's own mode allows: QEMU runs as another
 user than the node."""
 DEADLINE = 10.0
 """Seconds for a directory to answer: a file server that is gone would hold its caller for ever."""
@@ -50,7 +50,7 @@ class Pool(Record):
     path: Path
     shared: bool = False
     node: str = ""
-    """Of a shared pool: this node's id. Each node throws away its own unfinished files alone."""
+    """Set in a shared pool: this node's id. Each node throws away its own unfinished files alone."""
 
     @property
     def images(self) -> Path:
@@ -186,7 +186,7 @@ def _unusable(name: str, why: str) -> VmUnavailableError:
 
 
 async def _in_time(pool: Pool, look: Callable[[Pool], Result]) -> Result:
-    """What *look* finds in a worker thread. One that hangs is left alone, and takes no thread that
+    """Run *look* in a worker thread, with a deadline. One that hangs is left alone, and takes no thread that
     others need.
 
     Raises:

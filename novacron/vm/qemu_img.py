@@ -49,7 +49,7 @@ Progress = Callable[[float], None]
 
 
 class Bounds(Record):
-    """What a call may use."""
+    """The resource limits of one call."""
 
     memory_bytes: int
     processor_seconds: int
@@ -239,14 +239,15 @@ async def _read(stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progr
 
 
 async def information(path: Path, format: str, *, what: str) -> dict[str, Any]:
-    """What qemu-img knows of the file alone, whatever it stands on. Also of a disk in use."""
+    """qemu-img's information about the file alone, without its backing files. Also of a disk in use."""
     text = await run("info", "-U", "--output=json", "-f", format, path, what=what, bounds=STRANGERS)
     found: dict[str, Any] = json.loads(text)
     return found
 
 
 async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
-    """What is wrong with the qcow2 file, or nothing. Clusters that are merely lost do no harm."""
+    """A description of the qcow2 file's damage, or an empty text. Clusters that are merely lost do no
+    harm."""
     try:
         text = await run(
             "check",

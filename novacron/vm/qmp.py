@@ -89,7 +89,7 @@ class Monitor:
         within: float = DEADLINE,
         descriptor: int | None = None,
     ) -> Any:
-        """What QEMU returns to *command*. *descriptor* travels with it.
+        """Send *command* to QEMU and return its result. *descriptor* travels with it.
 
         Raises:
           QmpError: QEMU refused it.

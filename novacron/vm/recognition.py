@@ -1,4 +1,4 @@
-"""What a file is that somebody wants to use as an image: its first bytes, and a few behind them.
+"""Detects the format of an image file: its first bytes, and a few behind them.
 
 Nothing here trusts the file's name. What cannot be used is refused with its cause and the remedy.
 """
@@ -24,7 +24,7 @@ LARGEST = 64 * 1024 * GIB
 HEAD = 64 * KIB + SECTOR
 ISO_DESCRIPTOR = 32 * KIB
 ISO_PADDING = 150 * 2 * KIB
-"""What programs that write CDs put behind the last file, and others leave out."""
+"""The padding that some CD writers put after the last file."""
 
 FOREIGN_DISKS = (
     # offset, first bytes, what it is called, qemu-img's name of it
@@ -69,11 +69,11 @@ class Found(Record):
     kind: Kind
     format: Format
     size_bytes: int
-    """Of the disk that it holds."""
+    """The size of the disk in the image."""
 
 
 def recognize(file: BinaryIO, size: int, name: str, wanted: Kind | None = None) -> Found:
-    """What the *file* of *size* bytes is. *name* is what people call it.
+    """Detect the format of the *file* of *size* bytes. *name* is what people call it.
 
     With *wanted* ``boot`` any content will do: it is a kernel or initrd. With ``disk`` a raw file
     without any sign of a disk is taken as well; there are operating systems without such signs.
@@ -160,7 +160,7 @@ def _qcow2_size(head: bytes, size: int, name: str) -> int:
 
 
 def _features(head: bytes) -> int:
-    """What a program must know to read the qcow2 file that begins so."""
+    """The features that a reader of this qcow2 header must support."""
     version = int.from_bytes(head[4:8], "big")
     return int.from_bytes(head[72:80], "big") if version == 3 and len(head) >= 80 else 0
 

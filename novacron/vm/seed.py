@@ -1,4 +1,4 @@
-"""What a guest with cloud-init is told at its first start: its name, who may log in, and what its
+"""The seed that cloud-init reads at a guest's first start: its name, who may log in, and what its
 operator wants besides.
 
 It finds this on a small disk with the label ``cidata`` (cloud-init's data source NoCloud). Operators'

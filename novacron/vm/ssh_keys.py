@@ -75,7 +75,7 @@ def _exported(body: str) -> str:
 
 
 def _fields(key: str) -> list[bytes]:
-    """What the key holds; nothing where its end is missing."""
+    """The fields of the key; nothing where its end is missing."""
     try:
         data = base64.b64decode(key, validate=True)
     except binascii.Error:

@@ -38,12 +38,12 @@ THIN = MIB
 
 
 def directory_of(machine: str) -> str:
-    """Of the machine with this id, relative to its pool."""
+    """The directory of the machine with this id, relative to its pool."""
     return f"machines/{machine}"
 
 
 def first_file(machine: str, disk: str) -> str:
-    """Of a new *disk*, relative to its pool."""
+    """The first file of a new *disk*, relative to its pool."""
     return f"{directory_of(machine)}/{disk}.qcow2"
 
 
@@ -287,7 +287,7 @@ async def fold(pool: Pool, file: str, progress: Progress | None = None) -> None:
 
 
 async def used_bytes(pool: Pool, files: Iterable[str]) -> int:
-    """What *files* take on the disk of the host. Those that are missing take none."""
+    """The space that *files* take on the host's disk. Those that are missing take none."""
     paths = [pool.place(file) for file in files]
 
     def look() -> int:
@@ -351,7 +351,7 @@ async def making(pool: Pool, file: str, *, replace: bool = False) -> AsyncIterat
 
 
 async def chain(pool: Pool, file: str, what: str) -> list[dict[str, Any]]:
-    """What is known of the disk *file* and all that it stands on.
+    """Information about the disk *file* and all its backing files.
 
     Raises:
       VmInvalidError: it stands on a file outside of the pool. QEMU may write to its own disk, and

@@ -200,7 +200,11 @@ async def test_a_node_that_starts_is_no_older_release(board):
 
     other.answer("vm.room", room)
     [found] = await a.neighbours.look()
-    assert (found.state, found.host.version, found.host.free_memory_bytes) == ("older", "0.1.0", 5)
+    assert (
+        found.state,
+        found.host.version,
+        found.host.memory_limit_bytes - found.host.memory_committed_bytes,
+    ) == ("older", "0.1.0", 5)
     assert found.host.cordoned
 
 

@@ -11,7 +11,8 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.description import Image
-from novacron.vm.images import take_in
+from novacron.vm.images import accept
+from novacron.vm.incoming import receive
 from novacron.vm.pools import Pools
 
 CONTENT = bytes(range(256)) * 4096
@@ -86,4 +87,5 @@ async def chunks(path: Path, size: int = 100_000) -> AsyncIterator[bytes]:
 
 
 async def imported(pools: Pools, path: Path, pool: str = "local", **options: object) -> Image:
-    return await take_in(pools, pools.get(pool), chunks(path), file_name=path.name, **options)  # type: ignore[arg-type]
+    received = await receive(pools, pools.get(pool), chunks(path), path.name)
+    return await accept(pools, received, **options)  # type: ignore[arg-type]

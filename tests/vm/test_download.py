@@ -18,7 +18,7 @@ from novacron.data_directory import DataDirectory
 from novacron.vm import download as module
 from novacron.vm.download import Address, download, follow, is_link_local, parse
 from novacron.vm.errors import VmError, VmInvalidError, VmUnavailableError
-from novacron.vm.images import take_in
+from novacron.vm.images import accept
 from tests.vm.disk_files import raw_disk, ready_pools
 
 BODY = hashlib.shake_256(b"x").digest(3_000_000)
@@ -116,10 +116,10 @@ async def test_an_image_is_taken_from_a_url(
     pools = await ready_pools(data_directory)
     body = raw_disk(tmp_path / "a").read_bytes()
     server.answer = lambda handler: handler.send(200, body)
-    image = await take_in(pools, pools.get("local"), server.url + "/debian.raw?signature=x")
+    image = await accept(
+        pools, await download(pools, pools.get("local"), server.url + "/debian.raw?signature=x")
+    )
     assert (image.name, image.source) == ("debian", server.url + "/debian.raw")
-    with pytest.raises(VmInvalidError, match="cannot read the SHA-256"):
-        await take_in(pools, pools.get("local"), server.url, sha256="x")
     assert len(server.asked) == 1
 
 

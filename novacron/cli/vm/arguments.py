@@ -1,4 +1,4 @@
-"""What people type about a virtual machine: ports, keys, files, names."""
+"""Parsers for the arguments of ``novacron vm``: ports, keys, files, names."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ def read_user_data(text: str) -> str:
 
 
 def _judged(place: str, read: Callable[[], T]) -> T:
-    """What *read* returns; where it refuses, with the *place* that it read."""
+    """The result of *read*; where it refuses, with the *place* that it read."""
     from novacron.vm.errors import VmInvalidError
 
     try:

@@ -307,7 +307,7 @@ def create_vm(args: argparse.Namespace) -> int:
 
 
 def _common(args: argparse.Namespace) -> dict[str, Any]:
-    """What is said in the same way of a new machine and of one that is there."""
+    """The request fields that ``create`` and ``edit`` share."""
     return {
         "cpus": args.cpus,
         "memory_bytes": args.memory,
@@ -334,7 +334,7 @@ def _given(body: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _created(work: Work, task: Task) -> str:
-    """What a person wants to know of a new machine: where it is, and how to get in."""
+    """The summary of a new machine: where it is, and how to get in."""
     vm = work.client.get(f"vms/{part(task['subject'])}", "")
     shown = cell(vm["name"])
     # A node of an older release does not say where.

@@ -111,7 +111,7 @@ def _listed(answer: Mapping[str, Any]) -> str:
 
 
 def _missing(node: Mapping[str, Any]) -> str:
-    """What is to be known of a node whose machines cannot be read now."""
+    """A note about a node whose machines cannot be read now."""
     name = cell(node["name"])
     if node["status"] == "older":
         return f"{name} runs {cell(node['version'])}: its machines are listed there alone"

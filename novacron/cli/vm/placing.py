@@ -90,7 +90,7 @@ def readable(placement: Mapping[str, Any]) -> str:
 
 
 _COLUMNS = {"distance": "away", "fetching": "to fetch"}
-"""What a node is judged by, besides how full it is, which is a column of its own."""
+"""The criteria for a node. How full it is has a column of its own."""
 
 
 def _cost(name: str, value: float) -> str:
@@ -102,7 +102,7 @@ def _cost(name: str, value: float) -> str:
 
 
 def reason(placement: Mapping[str, Any]) -> str:
-    """What decided, in a sentence's end."""
+    """The deciding criterion, worded as the end of a sentence."""
     candidates = placement["candidates"]
     if len(candidates) < 2:
         return "no other node will do"

@@ -292,7 +292,7 @@ def login_of(vm: Mapping[str, Any]) -> str:
 
 
 def _rest(args: argparse.Namespace, *, short: bool) -> list[str]:
-    """Of what follows the machine's name, read the options that are ours and return what is not.
+    """Parse our own options after the machine's name, and return the other words.
 
     Args:
       short: Also those of one letter; ssh has its own.

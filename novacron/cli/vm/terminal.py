@@ -25,7 +25,7 @@ _UNDONE = frozenset(
 
 
 class Modes:
-    """What a guest's programs have switched on in the terminal, by what they print."""
+    """The terminal modes that a guest's programs have switched on, tracked from their output."""
 
     def __init__(self) -> None:
         self._changed: set[bytes] = set()
@@ -53,7 +53,7 @@ class Modes:
         self._rest = text[start:] if start >= 0 else b""
 
     def undo(self) -> bytes:
-        """What takes it all back."""
+        """The escape sequences that reset these modes."""
         parts = [b"\x1b[<u" * self._keys, b"\x1b>" if self._keypad else b""]
         parts += [
             b"\x1b[?%s%s" % (number, b"h" if number in _ON_AT_FIRST else b"l")
@@ -91,7 +91,7 @@ class Raw:
 
 
 def split_at_leave(typed: bytes) -> tuple[bytes, bool]:
-    """What goes to the guest of *typed*, and whether the operator leaves."""
+    """The part of *typed* that goes to the guest, and whether the operator leaves."""
     ends = [typed.find(key) for key in (bytes([LEAVE]), *LEAVE_ENCODED)]
     first = min((end for end in ends if end >= 0), default=-1)
     return (typed, False) if first < 0 else (typed[:first], True)

@@ -42,7 +42,7 @@ class Term:
 
 
 class Standstill:
-    """What one node sees of another's counter."""
+    """One node's observation of another node's counter."""
 
     def __init__(self) -> None:
         self._counter: object = None

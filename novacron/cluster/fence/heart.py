@@ -154,6 +154,6 @@ class Lookout:
 
 
 def _term(value: bytes) -> float:
-    """What the heartbeat *value* is good for, in seconds."""
+    """Seconds for which the heartbeat *value* is valid."""
     _, space, seconds = value.partition(b" ")
     return float(seconds) if space else TERM

@@ -41,7 +41,7 @@ _METHODS: Final = (
     "state.gossip",
     "state.rest",
 )
-"""What other nodes may ask for; :mod:`novacron.cluster.state.messages` says what each is."""
+"""The methods that other nodes may call; :mod:`novacron.cluster.state.messages` says what each is."""
 
 
 class State(Announcer, ObservableComponent):
@@ -86,7 +86,7 @@ class State(Announcer, ObservableComponent):
         return (await self.service()).store
 
     async def service(self) -> Service:
-        """What this node does for the state."""
+        """This node's state service."""
         self._wanted.set()
         await self._opened.wait()
         assert self._service is not None

@@ -144,7 +144,7 @@ COMMIT;
         return watch
 
     async def move_out(self) -> None:
-        """What is here is of the past from now on."""
+        """Mark this file as outdated: the state lives elsewhere from now on."""
         await self._change(lambda raw: raw.execute("UPDATE head SET moved = 1").close())
         self._wake()
 

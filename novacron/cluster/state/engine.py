@@ -20,7 +20,7 @@ NEVER: Final = Revision(0, 0)
 
 
 class Ticket(Record):
-    """What makes a change that is sent again the same change.
+    """Identifies a change, so that a repeated request is applied once.
 
     With its change an engine stores which request it was under the writer's name, and it makes the change
     only if the writer's last one was *seen*. So of all copies on the way at most one counts, and whoever
@@ -32,7 +32,7 @@ class Ticket(Record):
     request: str
     """Unlike every other of that writer."""
     seen: Revision
-    """Of the writer's last change; the number 0 where it made none in that epoch."""
+    """The revision of the writer's last change; the number 0 where it made none in that epoch."""
 
 
 class Commit(Record):
@@ -44,7 +44,7 @@ class Commit(Record):
 
 class Outcome(Record):
     revision: Revision
-    """Of the writer's last change, as in a ticket."""
+    """The revision of the writer's last change, as in a ticket."""
     made: tuple[bool, ...] | None
     """Whether each commit found all as expected. None: nothing was done, since the writer's last change is
     another than the ticket says."""
@@ -53,7 +53,7 @@ class Outcome(Record):
 class Page(Record):
     entries: tuple[Entry, ...]
     revision: Revision
-    """Of the whole state then."""
+    """The revision of the whole state when the page was read."""
     more: bool
     """Whether others follow these."""
 

@@ -1,4 +1,4 @@
-"""What can go wrong with the state that the nodes share."""
+"""Errors of the shared state."""
 
 from __future__ import annotations
 

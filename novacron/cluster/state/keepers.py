@@ -49,7 +49,7 @@ class KeeperList:
     ) -> None:
         self.current: Keepers | None = None
         self.heard: dict[str, tuple[About, float]] = {}
-        """What each node has said last, and when."""
+        """Each node's last report, and its time."""
         self._path = path
         self._cluster = cluster
         self._network = network
@@ -93,7 +93,7 @@ class KeeperList:
         self._news.set()
 
     async def ask(self, node_id: str) -> About | None:
-        """What that node says of itself now; None: nothing, or it is of a release before there was this."""
+        """That node's current report; None: nothing, or it is of a release before there was this."""
         session = self._network.session(node_id)
         if session is None:
             return None

@@ -1,4 +1,4 @@
-"""What nodes say to each other about the state they share: bodies of requests on their session, msgpack maps.
+"""Peer messages about the shared state: bodies of requests on their session, msgpack maps.
 
 ``state.about``   who keeps the state, as each of the two knows it, and whether this node could
 ``state.read``    an entry, or a page of a list
@@ -59,13 +59,13 @@ class Keepers(Record):
 
 
 class About(Record):
-    """What a node says of itself."""
+    """A node's report about itself."""
 
     keepers: Keepers | None
     url: str
     """Where its etcd is for others, or would be."""
     version: str
-    """Of the etcd it has; empty for none."""
+    """The version of its etcd; empty for none."""
     why_not: str
     """Why it cannot vote; empty where it can."""
     member: int
@@ -75,11 +75,11 @@ class About(Record):
     leads: bool
     """Whether it decides who votes."""
     next: str
-    """What it waits for to have others vote."""
+    """The condition that it waits for before it adds voters."""
 
 
 class Seating(Record):
-    """What a new member needs."""
+    """The settings that a new member of etcd starts with."""
 
     url: str
     cluster: str
@@ -87,7 +87,7 @@ class Seating(Record):
     new: bool
     """Whether it is the first of its cluster."""
     id: int
-    """Of the member; 0: not known before it has begun."""
+    """The member's id; 0: not known before it has begun."""
 
 
 def pack(body: Mapping[str, Any]) -> bytes:

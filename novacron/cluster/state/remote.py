@@ -33,7 +33,7 @@ ANSWER: Final = 10.0
 
 
 class Sessions(Protocol):
-    """What this needs of :class:`novacron.network.Network`."""
+    """The part of :class:`novacron.network.Network` that this engine uses."""
 
     def session(self, node_id: str) -> PeerSession | None: ...
 
@@ -86,7 +86,7 @@ class RemoteEngine:
         return _Watch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
-        """What has changed, once something has or a while has passed."""
+        """Wait for changes and return them; after a while, return none."""
         body = {"prefix": prefix, "after": list(after), "within": POLL}
         answer = await self._ask(WATCH, body, within=POLL + GRACE)
         return [read_change(row) for row in answer["changes"]], read_revision(answer["position"])

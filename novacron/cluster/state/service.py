@@ -338,7 +338,7 @@ class Service:
         return names.get(node_id) or node_id[:8]
 
     async def said_by(self, node_id: str) -> About | None:
-        """What that node says of itself now; None: it is not reached."""
+        """That node's current report; None: it is not reached."""
         if self.network.session(node_id) is None:
             try:
                 await self.network.reach(node_id)

@@ -1,4 +1,4 @@
-"""What nodes share, as its users see it: small values under keys, changed by compare-and-swap, and watched.
+"""The interface of the shared state: small values under keys, changed by compare-and-swap, and watched.
 
 Whoever reads says how sure it has to be:
 
@@ -43,7 +43,7 @@ class Entry(Record):
     key: str
     value: bytes
     revision: Revision
-    """Of its last change."""
+    """The revision of its last change."""
 
 
 class Change(Record):
@@ -73,7 +73,7 @@ class Expect(Record):
 
     key: str
     revision: Revision | None
-    """Of its last change; None: there must be none."""
+    """The revision of the key's last change; None: there must be none."""
 
 
 class Listing(Record):

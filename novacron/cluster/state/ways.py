@@ -55,7 +55,7 @@ class Ways:
     async def ask(
         self, call: Callable[[Engine], Awaitable[T]], give_up: float, what: str, tries: Tries
     ) -> T:
-        """What *call* returns for the first engine that answers.
+        """The result of *call* on the first engine that answers.
 
         Raises:
           StateAwayError: none did until *give_up*; see *tries* for whether it may have been done.

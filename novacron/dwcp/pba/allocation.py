@@ -25,7 +25,7 @@ GROWTH: Final = 0.1
 
 
 class Claim(Record):
-    """What a transfer or a move asks of its link. Bytes on the wire, and bytes a second."""
+    """The demand of a transfer or a move on its link. Bytes on the wire, and bytes a second."""
 
     weight: float
     left_bytes: float = 0.0

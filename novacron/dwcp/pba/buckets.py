@@ -17,7 +17,7 @@ _MOST_RUNS = 256
 
 
 class Bucket:
-    """What the drops of one link have shown. Rates are in bytes a second."""
+    """A link's token bucket, estimated from the drops of its rate. Rates are in bytes a second."""
 
     def __init__(self) -> None:
         self.high = self.low = 0.0

@@ -86,7 +86,7 @@ def predict(links: Array) -> Array:
 
 
 def features(links: Array, base: Array, unit: Array) -> Array:
-    """What the LSTM reads, free of scale. *base* is the AR's prediction, *unit* the `spread`."""
+    """The LSTM's input, free of scale. *base* is the AR's prediction, *unit* the `spread`."""
     recent, means, unit = links["recent"], links["means"], unit[:, None]
     median = numpy.sort(recent[:, :7], axis=1)[:, 3]
     marks = numpy.column_stack([recent[:, 1:4], means, median, base[:, 4], recent.max(axis=1)])

@@ -1,4 +1,4 @@
-"""What shares a link: transfers of files, and the byte streams of a machine that moves."""
+"""The flows that share a link: transfers of files, and the byte streams of a machine that moves."""
 
 from __future__ import annotations
 

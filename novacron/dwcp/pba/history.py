@@ -10,7 +10,7 @@ from novacron.database.sqlite.host_file import HostFile
 from novacron.record import Record
 
 MOST_ROWS: Final = 200_000
-"""Of all links together, some 25 MB. The oldest go first."""
+"""The limit for all links together, some 25 MB. The oldest go first."""
 
 
 class Point(Record):

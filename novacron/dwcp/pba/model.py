@@ -76,7 +76,7 @@ class Model:
         return gates[2] * numpy.tanh(cell), cell, gates
 
     def corrections(self, features: Array, hidden: Array) -> Array:
-        """What to add to the AR's prediction, in spreads, by link, head and horizon."""
+        """Corrections to the AR's prediction, in spreads, by link, head and horizon."""
         flat: Array = numpy.concatenate([features, hidden], axis=-1) @ self._weights["heads"]
         flat += self._weights["head_bias"]
         return flat.reshape(*flat.shape[:-1], *HEADS)

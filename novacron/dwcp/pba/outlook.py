@@ -1,4 +1,4 @@
-"""What is known of each link: its loaded seconds, and what the predictor makes of them.
+"""The outlook of each link: its loaded seconds, and what the predictor makes of them.
 
 The predictor is numpy, and blocks: it is made when a link first needs it, and called in a thread.
 """
@@ -49,7 +49,7 @@ class Prediction(Record):
 
     next_second: Band
     ahead: Band
-    """Of the mean of the next 30 s."""
+    """The band for the mean of the next 30 s."""
     expert: str
     why: str
 

@@ -1,4 +1,5 @@
-"""What a link carried in a second, and whether that was all it could. Pure: the caller brings the time.
+"""Samples of a link: the bytes of one second, and whether the link was saturated. Pure: the caller
+brings the time.
 
 A second in which the sender had too little to send says nothing about the link. Learned as a slow link,
 it would lead to lower limits, and those to slower seconds.
@@ -28,7 +29,8 @@ class Sample(Record):
 
 
 class Gauge:
-    """Of one link. Call :meth:`look` several times a second, and :meth:`take` after the last."""
+    """Takes the samples of one link. Call :meth:`look` several times a second, and :meth:`take` after
+    the last."""
 
     def __init__(self, now: float, statistics: LinkStatistics) -> None:
         self._last = statistics
@@ -50,7 +52,7 @@ class Gauge:
         self._last = statistics
 
     def take(self, now: float) -> Sample:
-        """Of the time since the last one."""
+        """A sample of the time since the last one."""
         seconds = max(now - self._since, 1e-3)
         first, last, streams = self._first, self._last.counters, self._last.streams
         idle = (last.starved_ns - first.starved_ns + last.limited_ns - first.limited_ns) / 1e9

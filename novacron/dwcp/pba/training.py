@@ -152,7 +152,7 @@ def _fit(
 
 
 def _loss_slopes(errors: Array) -> Array:
-    """Of Huber's loss for the mean, and of the pinball loss for the quantiles."""
+    """The derivatives of Huber's loss for the mean, and of the pinball loss for the quantiles."""
     slopes: Array = errors.clip(-_HUBER, _HUBER)
     slopes[..., 1:, :] = (errors[..., 1:, :] > 0) - _LEVELS
     slopes *= _IMPORTANCE
@@ -167,7 +167,7 @@ def gradients(
     counts: Array,
     continues: Array,
 ) -> dict[str, Array]:
-    """Of the summed loss of examples by second and lane. *memory* is carried past them."""
+    """The gradients of the summed loss of examples by second and lane. *memory* is carried past them."""
     model, tape = Model(weights), []
     hidden, cell = memory
     before, after = numpy.empty((2, len(features), *hidden.shape), hidden.dtype)

@@ -1,4 +1,4 @@
-"""What the engine needs of a host, real or simulated."""
+"""The fail-over engine's interface to a host, real or simulated."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Hosted(Protocol):
         ...
 
     def description(self, id: str) -> bytes | None:
-        """What another node needs to start it; None: it stays with this one."""
+        """The description from which another node can start the machine; None: it stays with this one."""
         ...
 
     def runs(self, id: str) -> bool: ...

@@ -1,4 +1,4 @@
-"""What a node does about one machine, by what it has on record and what the nodes share."""
+"""Decides a node's next step for one machine, from its own records and the shared state."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Seen(Record):
 
 
 def step(own: str, seen: Seen, lost: Collection[str]) -> Step:
-    """What the node *own* does next, which knows that it is the owner of what is on record as its own.
+    """The next step of the node *own*, which has confirmed that it owns the machines on record as its own.
 
     Args:
       lost: Ids of nodes that have stopped what they own.

@@ -65,7 +65,7 @@ class Failover:
         self.lookout = Lookout(store, node, now)
         self._owners = Owners(store, node, OWNER)
         self._owned: dict[str, Revision] = {}
-        """What this node may run while its term lasts, and by which token."""
+        """The machines that this node may run during its term, with their fencing tokens."""
         self._others: dict[str, Owner] = {}
         """Who owned the rest when that was looked at last."""
         self._described: dict[str, bytes] = {}
@@ -81,9 +81,9 @@ class Failover:
         self._pulse = trio.Lock()
         self._has_left = False
         self._turn = trio.Lock()
-        """Whoever changes what this node owns."""
+        """Held while changing which machines this node owns."""
         self._watching = trio.Lock()
-        """Whoever tells the launcher: what is told last counts."""
+        """Held while updating the launcher: what is told last counts."""
         self._settled = trio.Event()
         self._wanted = trio.Event()
         self._tended = trio.lowlevel.ParkingLot()
@@ -354,7 +354,7 @@ class Failover:
             await self._hosted.unmark(id)
 
     async def _surely(self, change: Callable[[], Awaitable[Result]]) -> Result:
-        """What came of *change*. Where that is not known, or it was refused, it is looked up anew."""
+        """The outcome of *change*. Where that is not known, or it was refused, it is looked up anew."""
         found = None
         try:
             found = await change()

@@ -42,7 +42,7 @@ class _Mark(Stored):
 
 
 class _Description(Stored):
-    """What another node needs to start a machine."""
+    """The description from which another node can start a machine."""
 
     machine: Machine
     images: tuple[Image, ...] = ()

@@ -126,7 +126,8 @@ class FailoverService:
                 await self._engine.shared(machine.id, machine.name)
 
     async def _before(self, task: Task) -> None:
-        """What changes a machine has it for itself: another node would start it from half of the change."""
+        """A task that changes a machine has exclusive use of it: another node would start it from half
+        of the change."""
         for id in task.holds:
             await self._replication.give_way(id)
             if id in self._hosted.marked():
@@ -150,7 +151,7 @@ class FailoverService:
         return self._engine.why_not() or self._engine.exposed(machine.id)
 
     def limits(self) -> JsonObject:
-        """What this host's fence cannot do, if any machine here depends on it."""
+        """The limits of this host's fence, if any machine here depends on it."""
         if all(one.on_node_loss == "wait" for one in self._parts.inventory.machines.values()):
             return {}
         return {"not_fenced_against": unfenced(self._hypervisor)}

@@ -104,7 +104,7 @@ class Forwarder:
         *,
         lasts: float = 0.0,
     ) -> JsonObject:
-        """What the *operation* of that name answers on *node*.
+        """Call the *operation* of that name on *node*.
 
         Args:
           lasts: Seconds that it may take beyond what any may.
@@ -126,7 +126,7 @@ class Forwarder:
     async def ask_each(
         self, operation: str, request: BaseModel, principal: Principal
     ) -> list[tuple[Node, JsonObject]]:
-        """What the *operation* answers on each other node that answers at all, within a second."""
+        """Call *operation* on all other nodes; return the answers that arrive within a second."""
         found: list[tuple[Node, JsonObject]] = []
 
         async def ask(node: Node) -> None:
@@ -209,7 +209,7 @@ def _call(name: str, request: BaseModel, principal: Principal) -> JsonObject:
 
 
 def error_of(told: Mapping[str, Any]) -> NovaCronError:
-    """What went wrong on the other node, as if it had here."""
+    """The other node's error, as a local exception."""
     code = str(told["code"])
     known = code in KINDS and told["status"] in _BY_STATUS
     kind = KINDS[code] if known else _kind(int(told["status"]), code)

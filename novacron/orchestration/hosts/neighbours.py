@@ -39,7 +39,7 @@ BEFORE: Final = "0.1.0"
 
 State = Literal["answers", "silent", "older"]
 STATUS: Final[dict[State, str]] = {"answers": "up", "silent": "unknown", "older": "older"}
-"""What people and programs are told of each."""
+"""The fields of a host's status that callers see."""
 NODES: Final = Gauge(
     "novacron_cluster_nodes",
     "Other nodes of the cluster. up: they answer this one. unknown: they do not, and others may see them. older: "
@@ -62,7 +62,7 @@ class Neighbour(Record):
     machines: Sequence[JsonObject] = ()
     """In short, as it said last."""
     number: int = 0
-    """That these have until something changes there."""
+    """The version of this list, which grows when something changes there."""
 
     @property
     def status(self) -> str:
@@ -70,7 +70,7 @@ class Neighbour(Record):
 
 
 Answer = JsonObject | NovaCronError
-"""Of one node, or why there is none."""
+"""A node's answer, or the reason why there is none."""
 
 
 class Neighbours:
@@ -190,7 +190,7 @@ class Neighbours:
             return before._replace(node=node, state="silent", why=why)
 
     async def _ask_about(self, unheard: Sequence[str]) -> None:
-        """Of nodes that have not answered since this one started the others may know more."""
+        """Ask the others about nodes that have not answered since this one started."""
         others = [id for id, one in self._known.items() if one.state == "answers"]
         question: JsonObject = {"about": unheard}
         answers = await self._ask_all(dict.fromkeys(others, question), SHORT_PATIENCE)
@@ -225,7 +225,7 @@ class Neighbours:
     async def _ask_all(
         self, questions: Mapping[str, JsonObject], patience: float
     ) -> dict[str, Answer]:
-        """What each node says to its question, by their ids, within *patience*."""
+        """The answers that arrive within *patience*, by node id."""
         answers: dict[str, Answer] = {}
         seen = self._peers.sees()
 

@@ -1,4 +1,4 @@
-"""What this node tells the others of its host and its machines."""
+"""This node's report about its host and machines."""
 
 from __future__ import annotations
 
@@ -55,7 +55,8 @@ class OwnHost:
         self._spaces: dict[str, PoolSpace] = {}
 
     async def tell(self, asked: JsonObject) -> JsonObject:
-        """What another node has *asked* for, see :meth:`~novacron.orchestration.hosts.neighbours.Neighbours.look`."""
+        """Answer another node's question; see
+        :meth:`~novacron.orchestration.hosts.neighbours.Neighbours.look`."""
         machines = self._parts.machines.list
         if "find" in asked:
             return {"vms": [vm for vm in machines() if is_meant(str(asked["find"]), vm)]}

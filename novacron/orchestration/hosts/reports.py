@@ -1,4 +1,4 @@
-"""What nodes say of their hosts and machines, as records of gossip: a change is told once, and nobody has to ask.
+"""Reports about hosts and machines, as records of gossip: a change is told once, and nobody has to ask.
 
 A node has the records ``host``, ``vm/ID`` for each machine, and ``number``, which it writes last.
 """

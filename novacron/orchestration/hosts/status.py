@@ -1,4 +1,4 @@
-"""What a node tells the others of its host, for whoever places machines or looks for one."""
+"""The status of a host, which other nodes use to place and find machines."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class HostStatus(Record):
     """One host. What a node of another release leaves out is as the defaults say."""
 
     id: str
-    """Of its node."""
+    """The id of its node."""
     name: str
     version: str
     """The release that runs there."""
@@ -44,7 +44,7 @@ class HostStatus(Record):
     """When the cordon ends by itself, in seconds since the epoch."""
     memory_bytes: int = 0
     memory_limit_bytes: int = 0
-    """What the machines that run may have together."""
+    """The limit for all running machines together."""
     memory_committed_bytes: int = 0
     cpus: int = 0
     cpus_limit: int = 0
@@ -57,21 +57,13 @@ class HostStatus(Record):
     accelerator: str = ""
     """kvm or tcg; empty until a machine was started there."""
     network_bps: int = 0
-    """Of its fastest link; 0: unknown, as on most hosts that are machines themselves."""
+    """The speed of its fastest link; 0: unknown, as on most hosts that are machines themselves."""
     labels: Mapping[str, str] = {}
     mode: str = ""
     """The network mode of the node."""
     images: Sequence[HeldImage] = ()
     sees: Mapping[str, float | None] = {}
     """Ids of the nodes that it has a session with, and the seconds there and back; None: not measured."""
-
-    @property
-    def free_memory_bytes(self) -> int:
-        return max(0, self.memory_limit_bytes - self.memory_committed_bytes)
-
-    @property
-    def free_cpus(self) -> int:
-        return max(0, self.cpus_limit - self.cpus_committed)
 
     def to_wire(self) -> JsonObject:
         return self._asdict() | {
@@ -99,7 +91,7 @@ class Processor(Record):
 
 
 def processor(cpuinfo: str) -> Processor:
-    """What ``/proc/cpuinfo`` says of the first processor: a host has one kind."""
+    """The first processor in ``/proc/cpuinfo``: a host has one kind."""
     found: dict[str, str] = {}
     for line in cpuinfo.splitlines():
         name, colon, value = line.partition(":")

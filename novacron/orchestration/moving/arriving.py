@@ -18,13 +18,13 @@ from novacron.orchestration.admission import Admission
 from novacron.orchestration.building import Building
 from novacron.orchestration.images import Images
 from novacron.orchestration.inventory import Inventory
+from novacron.orchestration.kept_task import check_done
 from novacron.orchestration.moving import forecast
 from novacron.orchestration.moving.checking import Checking
 from novacron.orchestration.moving.files import Receiving
 from novacron.orchestration.moving.fitting import Fitting
 from novacron.orchestration.moving.offer import Offer, read_offer
 from novacron.orchestration.moving.peers import Peers
-from novacron.orchestration.outcome import check_done
 from novacron.orchestration.power import Power
 from novacron.orchestration.tasks import ENDED, Running, Task, Tasks
 from novacron.vm import live_layers, migration, mirroring
@@ -43,7 +43,7 @@ SOON = 0.015
 
 
 class _Arrival:
-    """What the other node has asked for, and what came of it."""
+    """One incoming migration: the source's requests and their outcomes."""
 
     def __init__(self, offer: Offer, files: Receiving, node: str, node_name: str) -> None:
         self.offer = offer
@@ -58,7 +58,7 @@ class _Arrival:
         self.drained = False
         self.task = ""
         self.passage: guest_memory.Passage | None = None
-        """Of its memory, once that comes."""
+        """The stream of the guest's memory, once it has begun."""
         self.images: list[str] = []
         """Ids there of images that the other node knows the blocks of. Then, those that can be read here."""
 
@@ -392,7 +392,7 @@ class Arriving:
 
 
 async def _first(*waits: Callable[[], Awaitable[object]]) -> object:
-    """What came of the one that returned first; the others are given up."""
+    """The outcome of the call that returns first; the others are given up."""
     found: list[object] = []
     async with trio.open_nursery() as nursery:
 

@@ -28,7 +28,7 @@ class Check(Record):
     part: str
     """node, processor, memory, disks or network."""
     text: str
-    """What there is for it here."""
+    """Describes this host's side of the check."""
     error: NovaCronError | None
 
     def to_wire(self) -> JsonObject:

@@ -14,11 +14,11 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.images import Images
+from novacron.orchestration.kept_task import check_done
 from novacron.orchestration.moving import metrics
 from novacron.orchestration.moving.fitting import Fitting
 from novacron.orchestration.moving.offer import KeptFile, Offer
 from novacron.orchestration.moving.peers import Peers, answered, raised
-from novacron.orchestration.outcome import check_done
 from novacron.orchestration.tasks import Running, Tasks
 from novacron.units import MIB
 from novacron.vm import volumes
@@ -38,7 +38,8 @@ LONGEST_HEAD = 4096
 async def read_kept(
     pools: Pools, machine: Machine, images: Iterable[Image]
 ) -> tuple[list[KeptFile], dict[str, str]]:
-    """What the snapshots of *machine* need, lower layers first, and for each disk the one it stands on."""
+    """The files that the snapshots of *machine* need, lower layers first, and the backing layer of each
+    disk."""
     if not machine.snapshots:
         return [], {}
     written = {

@@ -64,7 +64,7 @@ class Fitting:
         return found
 
     def disk_bytes(self) -> dict[str, int]:
-        """What has to come of each disk, by its id; what lies in a pool of both does not."""
+        """The bytes to receive for each disk, by its id; what lies in a pool of both does not."""
         here = {disk.id: disk for disk in self.machine().disks}
         sizes = {image.id: image.file_bytes for image in self._offer.images}
         found = {}
@@ -89,8 +89,8 @@ class Fitting:
         )
 
     def next_hardware(self, machine: Machine) -> Hardware:
-        """What *machine*, which has arrived, gets at its next start: edits that its QEMU has not taken up
-        travel with it."""
+        """The hardware that the arrived *machine* gets at its next start: edits that its QEMU has not
+        taken up travel with it."""
         kept = {disk.id for disk in self._offer.next.disks}
         return self._offer.next.model_copy(
             update={

@@ -38,7 +38,7 @@ PIECES, PIECE = 512, 12 * KIB
 
 
 class Case(Record):
-    """What a move depends on besides its link."""
+    """The inputs of a forecast, apart from the link."""
 
     begin: float
     """Seconds before the first byte and after the last."""
@@ -87,13 +87,13 @@ def forecast(
 
 
 class Load(Record):
-    """What a move has to send, in bytes."""
+    """The bytes that a move has to send."""
 
     files: int
     memory: int
-    """That a running guest has in use; 0: it does not run."""
+    """The memory that a running guest uses; 0: it does not run."""
     packed: int
-    """What that comes to on the wire."""
+    """The size of that memory on the wire."""
 
     @property
     def size(self) -> int:
@@ -144,7 +144,7 @@ async def _fill(peers: Peers, node: str) -> None:
 
 
 def packed_size(memory: int) -> int:
-    """What the file *memory* would come to compressed, going by pieces from all over it. Blocks."""
+    """Estimate the compressed size of the file *memory* from samples all over it. Blocks."""
     size = os.fstat(memory).st_size
     step = max(1, size // PIECES // PIECE) * PIECE
     pieces = (os.pread(memory, PIECE, offset) for offset in range(0, size, step))

@@ -1,4 +1,4 @@
-"""What moving a machine would mean, found out without doing it."""
+"""The dry run of a migration: would it fit, and how long would it take."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def _checked(said: JsonObject) -> JsonObject:
 async def load_of(
     hypervisor: Hypervisor, node: Node, offer: Offer, answer: JsonObject, guest: Guest | None
 ) -> Load:
-    """What would be sent to *node*, which has given this *answer* to the offer."""
+    """The bytes to send to *node*, given its *answer* to the offer."""
     files = sum(_file_bytes(node, offer, answer).values())
     if guest is None:
         return Load(files, 0, 0)

@@ -47,7 +47,7 @@ from novacron.vm.pools import Pools
 SHUT_DOWN = 120.0
 """Seconds that a guest has to shut down before it moves offline."""
 CACHE_SHARE = 0.5
-"""Of the memory that is free, what may keep pages of a guest that moves, to compare its changes with."""
+"""The share of free memory that may cache sent pages, so that changes travel as differences."""
 LOST = 20.0
 """Seconds without an answer of the other node after which a machine stays here."""
 LOOK = 1.0
@@ -116,7 +116,7 @@ class Leaving:
         return node
 
     async def foresee(self, wanted: MigrateVm, *, patient: bool = True) -> JsonObject:
-        """What moving a machine would mean, without doing it: whether it fits, part by part, how much would
+        """A dry run of the migration: whether it fits, part by part, how much would
         be sent, and how long that would take."""
         machine, node, offer = await self._offered(wanted)
         guest = self._power.guests.get(machine.id) if offer.running else None
@@ -125,7 +125,7 @@ class Leaving:
         )
 
     async def load(self, wanted: MigrateVm) -> Load:
-        """What moving a machine would send."""
+        """The bytes that a migration would send."""
         machine, node, offer = await self._offered(wanted)
         answer, _ = await self._offer_to(node, offer, {"try": True, "report": True})
         guest = self._power.guests.get(machine.id)

@@ -25,7 +25,7 @@ def encode(content: Any) -> bytes:
 
 
 def decode(message: bytes) -> Any:
-    """What :func:`encode` was given, or any JSON object. Raises MessageInvalidError."""
+    """The inverse of :func:`encode`; also accepts a plain JSON object. Raises MessageInvalidError."""
     try:
         if message[:1] == b"{":
             return json.loads(message)

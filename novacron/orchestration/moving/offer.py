@@ -1,4 +1,4 @@
-"""What a node says of a machine that is to move."""
+"""The offer: the source's description of a machine that is to move."""
 
 from __future__ import annotations
 
@@ -27,29 +27,29 @@ class KeptFile(Record):
 
 
 class Offer(Record):
-    """What the other node says of a machine before it moves."""
+    """The source's description of a machine, sent before it moves."""
 
     move: str
     machine: Machine
     """As it runs."""
     next: Hardware
-    """What it gets at its next start."""
+    """The hardware that it gets at its next start."""
     used_bytes: dict[str, int]
-    """What each disk takes, by its id, without what it stands on."""
+    """The space that each disk takes, by its id, without its backing files."""
     images: Sequence[Image]
     """Those that it needs."""
     stands_on: dict[str, str]
     """Id of a disk to that of the image that it stands on, with one layer between."""
     accelerator: str
     memory_bytes: int
-    """That its QEMU has for it."""
+    """The memory that its QEMU has."""
     lacking: set[tuple[str, int, int]]
     """See :func:`novacron.vm.features.missing_features`."""
     running: bool
     shared: Sequence[str]
     """Pools of its node that others mount as well."""
     files: Sequence[KeptFile] = ()
-    """Of its snapshots, each behind the one that it stands on."""
+    """The files of its snapshots, each after its backing file."""
     above: Mapping[str, str] = MappingProxyType({})
     """Id of a disk to the one of *files* that it stands on."""
 

@@ -1,4 +1,4 @@
-"""What moving a machine needs of the other nodes."""
+"""Orchestration's interface to other nodes: requests and byte streams."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Peers(Protocol):
 
     @property
     def pba(self) -> Pba | None:
-        """What predicts and shares the links to them; None where nothing does."""
+        """The service that predicts and shares the links; None where nothing does."""
         ...
 
     async def find(self, reference: str) -> Node:
@@ -206,7 +206,7 @@ def short_window(round_trip: float | None) -> int:
 
 
 async def answered(handler: Answer, node: str, body: JsonObject) -> JsonObject:
-    """What *handler* says, or why it refuses, for :func:`raised` at the other end."""
+    """The answer or the error of *handler*, packed for :func:`raised` at the other end."""
     try:
         return {"answer": await handler(node, body)}
     except NovaCronError as exc:

@@ -16,7 +16,7 @@ from novacron.vm.errors import VmConflictError
 
 
 def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> JsonObject:
-    """What goes with the task of a move.
+    """The promise that is stored with the task of a move.
 
     Raises:
       VmConflictError: the deadline cannot be kept even at best.

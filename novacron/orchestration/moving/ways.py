@@ -1,4 +1,4 @@
-"""What a drain asks of the links to the other nodes."""
+"""The timetable of a drain: when each link will be free for the next move."""
 
 from __future__ import annotations
 

@@ -16,8 +16,8 @@ from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.status import HeldImage
 from novacron.orchestration.images import Images
 from novacron.orchestration.inventory import Inventory
+from novacron.orchestration.kept_task import check_done
 from novacron.orchestration.moving.peers import Node, Peers
-from novacron.orchestration.outcome import check_done
 from novacron.orchestration.requests import CreateVm
 from novacron.orchestration.tasks import Tasks
 from novacron.record import Record
@@ -66,7 +66,8 @@ class Fetching:
     # --- Which there are -------------------------------------------------------------------------
 
     def needed(self, wanted: CreateVm) -> dict[str, HeldImage]:
-        """What *wanted* starts from, by its field: from here, or from another node as it was known last.
+        """The images that *wanted* starts from, by field: from here, or from another node as it was
+        known last.
 
         Raises VmNotFoundError, VmInvalidError: there is no such image on any node.
         """

@@ -73,7 +73,7 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
 
 
 def common_model(hosts: Iterable[HostStatus | None]) -> str:
-    """What new machines see of a processor, so that each can move to any of *hosts*; None: one of which
+    """The processor model with which a new machine can move to any of *hosts*; None: one of which
     nothing is known."""
     # What an emulated processor has depends on the release of QEMU.
     return highest_model(

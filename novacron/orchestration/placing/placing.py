@@ -16,10 +16,10 @@ from novacron.orchestration.hosts.forwarding import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.kept_task import check_done
 from novacron.orchestration.learning import Life
 from novacron.orchestration.machines import Machines
 from novacron.orchestration.moving.peers import Node, Peers
-from novacron.orchestration.outcome import check_done
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.placing.fetching import Fetching, Source
 from novacron.orchestration.placing.judging import (
@@ -211,7 +211,7 @@ class Placing:
         )
 
     def _log(self, name: str, decision: Decision) -> None:
-        """Whoever asks later why a machine is where it is finds it here."""
+        """Log why the machine was placed there."""
         names = self._names()
         log.info(
             "%s: best first %s, decided by %s; excluded %s",
@@ -224,7 +224,7 @@ class Placing:
         )
 
     def _names(self) -> dict[str, str]:
-        """Of the nodes, by their ids."""
+        """The names of the nodes, by id."""
         return {node.id: node.name for node in (self._neighbours.own, *self._peers.all())}
 
     # --- Making one here, with images from elsewhere ---------------------------------------------

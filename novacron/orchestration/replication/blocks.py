@@ -20,13 +20,13 @@ from novacron.vm import nbd
 from novacron.vm.point_in_time import View
 
 BLOCK: Final = 64 * KIB
-"""What is compared and sent as one: a cluster of qcow2."""
+"""The unit that is compared and sent: a cluster of qcow2."""
 PIECE: Final = 8 * MIB
-"""What is read at once."""
+"""The size of one read."""
 STRETCH: Final = 64 * MIB
 """Bytes that a replica takes between two looks at its pool's free space."""
 FAILURES: Final = (NovaCronError, OSError, trio.BrokenResourceError, trio.TooSlowError)
-"""What may end a round."""
+"""The exceptions that end a round."""
 
 _FRAME: Final = struct.Struct(">cBQI")
 """Kind, number of the disk, offset, length."""
@@ -47,7 +47,7 @@ class Sender:
         self.sent_bytes = 0
 
     async def send(self, number: int, view: View) -> None:
-        """What the replica lacks of one disk."""
+        """Send the blocks of one disk that the replica lacks."""
         for span in _cut(0, view.size_bytes, nbd.LONGEST):
             for offset, length, flags in await view.export.extents(*span):
                 if not view.tracked and flags & nbd.ZERO:
@@ -125,7 +125,7 @@ async def receive(
 
 
 async def confirm(stream: trio.abc.Stream) -> None:
-    """What :meth:`Sender.end` waits for."""
+    """Send the confirmation that :meth:`Sender.end` waits for."""
     await stream.send_all(_END)
 
 

@@ -30,7 +30,8 @@ WHAT: Final = "write a replica"
 
 
 def whole_file(id: str, disk: Disk) -> str:
-    """Of the machine with that id, relative to the pool. A new disk may have the name of an old one."""
+    """The replica's file for the machine with that id, relative to the pool. A new disk may have the
+    name of an old one."""
     return f"{REPLICAS}/{id}/{disk.name}.{disk.id}.qcow2"
 
 

@@ -39,7 +39,7 @@ BEGIN, FIND, DROP = "replica.begin", "replica.find", "replica.drop"
 
 
 class Round(Stored):
-    """What a replica is besides its disks."""
+    """The contents of a replica, apart from its disks."""
 
     moment: str
     """Names what the disks held."""
@@ -50,7 +50,7 @@ class Round(Stored):
     images: tuple[Image, ...] = ()
     """Kernel, initrd and medium. Disks come with all that they show of theirs."""
     variables: str = ""
-    """Of UEFI: deflated, in base64."""
+    """The UEFI variables: deflated, in base64."""
 
 
 class _Replica(Stored):

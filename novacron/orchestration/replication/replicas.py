@@ -1,4 +1,4 @@
-"""What operators do with the replicas that this node holds."""
+"""Operations on the replicas that this node holds."""
 
 from __future__ import annotations
 

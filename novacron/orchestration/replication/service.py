@@ -45,7 +45,7 @@ SWEEP: Final = 3600.0
 
 
 class _Replicated(Stored):
-    """What other nodes have of one machine. It outlives the machine until they have removed that."""
+    """The replicas of one machine on other nodes. It outlives the machine until they have removed that."""
 
     id: str
     holder: str = ""

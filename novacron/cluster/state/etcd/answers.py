@@ -1,4 +1,4 @@
-"""What etcd answers where it does not do what it was asked for, as errors of this package.
+"""Maps etcd's refusals to the errors of this package.
 
 Its gateway gives gRPC's code and a sentence; the same code stands for what passes by itself and for what a
 person has to mend, so the sentence decides.

@@ -114,7 +114,7 @@ class Connection:
 
 
 LOST: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError)
-"""What a connection raises that is of no use any more."""
+"""The exceptions of a broken connection."""
 
 
 class Connections:

@@ -126,9 +126,6 @@ class Member:
     async def remove(self, id: int) -> None:
         await self.ask("cluster/member/remove", {"ID": str(id)})
 
-    async def readdress(self, id: int, peer_url: str) -> None:
-        await self.ask("cluster/member/update", {"ID": str(id), "peerURLs": [peer_url]})
-
     async def hand_over(self, id: int) -> None:
         """Let the member *id* lead; only the leader can."""
         await self.ask("maintenance/transfer-leadership", {"targetID": str(id)})

@@ -27,7 +27,7 @@ OWNER_FANOUT: Final = 16
 FANOUT: Final = 3
 """Nodes to which a change is passed on. That misses one node in seventeen, which the digests find."""
 QUOTA_BYTES: Final = 8 * MIB
-"""Of one owner's keys and values: every node holds them in memory."""
+"""The limit for one owner's keys and values: every node holds them in memory."""
 MESSAGE_BYTES: Final = MIB
 """Past these a message takes no further delta; the rest comes with the next round."""
 MOST_TOMBSTONES: Final = 1000
@@ -46,7 +46,7 @@ class Row(Record):
 
 
 class Delta(Record):
-    """What an owner has changed after a number of the same epoch."""
+    """An owner's changes after a given number of the same epoch."""
 
     owner: str
     version: Revision
@@ -75,7 +75,7 @@ class Members:
 
 
 class _Records:
-    """Of one owner."""
+    """The records of one owner."""
 
     __slots__ = ("collected", "rows", "version")
 
@@ -108,7 +108,7 @@ class Replica:
         self._met: dict[str, None] = {}
         """The one longest unseen first."""
         self._seen: dict[str, Revision] = {}
-        """What each node has of this one's records."""
+        """How much of this node's records each other node has."""
 
     def versions(self) -> dict[str, Revision]:
         return {id: one.version for id, one in self._owners.items() if one.version != NOTHING}
@@ -173,7 +173,7 @@ class Replica:
         return found
 
     def push(self) -> tuple[list[str], Message]:
-        """What is new since the last push, and who is to get it."""
+        """The changes since the last push, and their recipients."""
         news, self._news = self._news, {}
         if len(self.members.ids) <= OWNER_FANOUT + 1:
             news = {id: before for id, before in news.items() if id == self.node}

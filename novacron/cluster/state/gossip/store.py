@@ -40,7 +40,7 @@ KEPT: Final = 256
 
 
 def prefix_of(node: str) -> str:
-    """What the keys of that node begin with."""
+    """The prefix of that node's keys."""
     return f"{PREFIX}{node}/"
 
 

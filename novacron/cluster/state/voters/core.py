@@ -57,7 +57,7 @@ class Step(Record):
 def next_step(
     own: str, nodes: Sequence[Node], seats: Sequence[Seat], *, wanted: int, even_for: float
 ) -> Step:
-    """What the node *own*, which leads, does next.
+    """The next step of the leader *own*.
 
     Args:
       nodes: Itself among them, in the order in which they are taken as voters.
@@ -173,7 +173,7 @@ def _none(why: str) -> Step:
 
 
 def loss(seats: Sequence[Seat], names: dict[str, str], others: int) -> str:
-    """What a lost node would mean now, as a sentence.
+    """A sentence about the effect of losing a node now.
 
     Args:
       others: Nodes of the cluster that have no seat.

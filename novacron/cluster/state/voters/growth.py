@@ -50,7 +50,7 @@ ANSWER: Final = 40.0
 
 
 class Seats(Protocol):
-    """What this does with the node's own etcd."""
+    """The operations on this node's own etcd."""
 
     @property
     def member(self) -> Member | None:
@@ -102,7 +102,7 @@ class Growth:
         """Nodes whose certificate was revoked."""
         self.leads = False
         self.last = Step("none", "", "")
-        """What it found to do last, and why."""
+        """The last step that was chosen, and why."""
         self.coming = ""
         """The same for people."""
 
@@ -170,7 +170,7 @@ class Growth:
     # --- What is known -----------------------------------------------------------------------------
 
     async def _survey(self, rows: list[EtcdSeat]) -> dict[str, About]:
-        """What the nodes with seats, and some others, say now."""
+        """Current reports of the members, and of some other nodes."""
         said = {self._own: self._seats.about()}
         seated = [row.name for row in rows if row.name]
         others = [row["node_id"] for row in self._network.nodes()[1:]]

@@ -42,7 +42,7 @@ _SOCKET: Final = "client:1"
 
 
 class Files(Record):
-    """What it shows and trusts; it reads the first two anew by itself."""
+    """The certificates that etcd presents and trusts; it reads the first two anew by itself."""
 
     certificate: str
     private_key: str
@@ -76,7 +76,7 @@ class Voter:
 
     @property
     def seating(self) -> Seating | None:
-        """What this node was seated with; None: it keeps no state. Blocks for a moment."""
+        """The settings that this node became a member with; None: it keeps no state. Blocks for a moment."""
         try:
             return Seating._read(json.loads(self._place.read_bytes()))
         except FileNotFoundError:
