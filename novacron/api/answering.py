@@ -18,7 +18,7 @@ from novacron.api.websocket.remote import RemoteStream, told_of
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
 from novacron.http.websocket import cause_of
-from novacron.orchestration.hosts.forwarding import CALL, STREAM
+from novacron.orchestration.hosts.forwarder import CALL, STREAM
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from novacron.api.operations import Operation
     from novacron.api.websocket.streams import StreamRow, Streams
-    from novacron.orchestration.moving.peers import Peers
+    from novacron.orchestration.peers import Peers
     from novacron.security import AuditLog
 
 log = logging.getLogger("novacron.api")

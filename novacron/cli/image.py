@@ -26,7 +26,7 @@ from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.tables import as_json, cell, pairs, table
 from novacron.cli.uploading import upload_image
 from novacron.cli.vm.arguments import name, read_file
-from novacron.cli.vm.looking import readable
+from novacron.cli.vm.show import readable
 from novacron.errors import ApiError
 
 
@@ -110,7 +110,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def import_image(args: argparse.Namespace) -> int:
-    from novacron.vm.images import name_of, read_sha256
+    from novacron.vm.storage.images import name_of, read_sha256
 
     options = {"name": args.name, "pool": args.pool, "kind": args.kind}
     given = {option: value for option, value in options.items() if value}

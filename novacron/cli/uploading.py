@@ -86,7 +86,7 @@ def image_for(work: Work, text: str, kind: str) -> str:
       ArgumentError: there is no such file, and *text* is no image's name either.
       ApiError: the node refuses it.
     """
-    from novacron.vm.images import FILE_ENDINGS, name_of
+    from novacron.vm.storage.images import FILE_ENDINGS, name_of
 
     path = Path(text).expanduser()
     if not path.exists() and re.fullmatch(REFERENCE, text) and not FILE_ENDINGS.search(text):

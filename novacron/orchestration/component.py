@@ -35,24 +35,24 @@ from novacron.network import Network
 
 if TYPE_CHECKING:
     from novacron.database.store import DatabaseFullError
-    from novacron.orchestration.agent import Agent
     from novacron.orchestration.events import Events
     from novacron.orchestration.failover.service import FailoverService
-    from novacron.orchestration.hosts.forwarding import Forwarder
+    from novacron.orchestration.hosts.forwarder import Forwarder
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
-    from novacron.orchestration.images import Images
-    from novacron.orchestration.learning import Learning
-    from novacron.orchestration.machines import Machines
-    from novacron.orchestration.moving.draining import Drains
-    from novacron.orchestration.moving.leaving import Leaving
-    from novacron.orchestration.moving.peers import Peers
+    from novacron.orchestration.machines.agent import Agent
+    from novacron.orchestration.machines.images import Images
+    from novacron.orchestration.machines.lifetimes import Learner
+    from novacron.orchestration.machines.service import Machines
+    from novacron.orchestration.metrics.usage import Usage
+    from novacron.orchestration.migration.drains import Drains
+    from novacron.orchestration.migration.source import MigrationSource
     from novacron.orchestration.parts import Parts
-    from novacron.orchestration.placing.placing import Placing
-    from novacron.orchestration.placing.rebalancing import Rebalancing
+    from novacron.orchestration.peers import Peers
     from novacron.orchestration.replication.replicas import Replicas
-    from novacron.orchestration.tasks import Tasks
-    from novacron.orchestration.usage import Usage
+    from novacron.orchestration.scheduler.rebalancer import Rebalancer
+    from novacron.orchestration.scheduler.service import Scheduler
+    from novacron.orchestration.tasks.queue import Tasks
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -75,15 +75,15 @@ class Orchestration(Announcer, ObservableComponent):
     machines: Machines
     images: Images
     tasks: Tasks
-    learning: Learning
+    learner: Learner
     events: Events
     usage: Usage
     peers: Peers
     host: OwnHost
     neighbours: Neighbours
     forwarder: Forwarder
-    placing: Placing
-    rebalancing: Rebalancing
+    scheduler: Scheduler
+    rebalancer: Rebalancer
     drains: Drains
     replicas: Replicas
     failover: FailoverService
@@ -159,24 +159,24 @@ class Orchestration(Announcer, ObservableComponent):
             nursery.start_soon(self.drains.after_start)
             nursery.start_soon(parts.usage.run)
             nursery.start_soon(parts.watch_troubles)
-            nursery.start_soon(parts.indexing.run)
+            nursery.start_soon(parts.indexer.run)
             nursery.start_soon(self.neighbours.run)
             nursery.start_soon(self._gossip)
-            nursery.start_soon(self.rebalancing.run, self._settings.rebalance_after)
+            nursery.start_soon(self.rebalancer.run, self._settings.rebalance_after)
             with contextlib.suppress(NovaCronError):
                 # Without QEMU the node is healthy; who wants a machine is told.
                 await parts.hypervisor.facts()
 
     def _assemble(self) -> Parts:
-        from novacron.orchestration.moving.peers import Node, NodePeers
         from novacron.orchestration.parts import Parts
+        from novacron.orchestration.peers import Node, NodePeers
         from novacron.orchestration.swarm import Swarm
 
         own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
         parts = Parts(self._vm_settings, self._settings, self._data, self.peers, own.name)
-        self.learning = parts.learning
-        self.learning.ml = self._ml
+        self.learner = parts.learner
+        self.learner.ml = self._ml
         swarm = Swarm(
             own,
             parts,
@@ -189,9 +189,9 @@ class Orchestration(Announcer, ObservableComponent):
         )
         self._gossip = swarm.gossip
         self.host, self.neighbours = swarm.host, swarm.neighbours
-        self.forwarder, self.placing = swarm.forwarder, swarm.placing
+        self.forwarder, self.scheduler = swarm.forwarder, swarm.scheduler
         self.replicas = swarm.replicas
-        self.rebalancing, self.drains = swarm.rebalancing, swarm.drains
+        self.rebalancer, self.drains = swarm.rebalancer, swarm.drains
         self.failover = swarm.failover
         return parts
 
@@ -291,9 +291,9 @@ class Orchestration(Announcer, ObservableComponent):
         return found
 
     @property
-    def leaving(self) -> Leaving:
+    def migration(self) -> MigrationSource:
         assert self._parts is not None
-        return self._parts.leaving
+        return self._parts.migration
 
     async def cordon(self, reason: str, until: float | None = None) -> JsonObject:
         """Keep new machines away, if need be *until* a time in seconds since the epoch."""

@@ -13,30 +13,30 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
-from novacron.orchestration import troubles
-from novacron.orchestration.admission import Admission
-from novacron.orchestration.agent import Agent
-from novacron.orchestration.archives import Archives
-from novacron.orchestration.building import Building
-from novacron.orchestration.clones import Clones
-from novacron.orchestration.disks import Disks
 from novacron.orchestration.events import Events
-from novacron.orchestration.images import Images
-from novacron.orchestration.inventory import Inventory
-from novacron.orchestration.layers import Layers
-from novacron.orchestration.learning import Learning
-from novacron.orchestration.machines import Machines
-from novacron.orchestration.moving.arriving import Arriving
-from novacron.orchestration.moving.indexing import Indexing
-from novacron.orchestration.moving.leaving import Leaving
-from novacron.orchestration.moving.peers import Peers
-from novacron.orchestration.power import Power
-from novacron.orchestration.snapshots import Snapshots
-from novacron.orchestration.tasks import Tasks
-from novacron.orchestration.usage import Usage
-from novacron.vm.guest import Guest
+from novacron.orchestration.machines.admission import Admission
+from novacron.orchestration.machines.agent import Agent
+from novacron.orchestration.machines.archives import Archives
+from novacron.orchestration.machines.clones import Clones
+from novacron.orchestration.machines.disks import Disks
+from novacron.orchestration.machines.images import Images
+from novacron.orchestration.machines.inventory import Inventory
+from novacron.orchestration.machines.layers import Layers
+from novacron.orchestration.machines.lifetimes import Learner
+from novacron.orchestration.machines.power import Power
+from novacron.orchestration.machines.provisioner import Provisioner
+from novacron.orchestration.machines.service import Machines
+from novacron.orchestration.machines.snapshots import Snapshots
+from novacron.orchestration.metrics import troubles
+from novacron.orchestration.metrics.usage import Usage
+from novacron.orchestration.migration.destination import MigrationDestination
+from novacron.orchestration.migration.indexer import ImageIndexer
+from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.pools import Pools
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage.pools import Pools
 
 
 class Parts:
@@ -53,13 +53,13 @@ class Parts:
         self.pools = Pools(vm_settings, data)
         self.inventory = Inventory(self.records, self.events.publish)
         self.tasks = Tasks(self.records, self.events, settings)
-        self.learning = Learning(self.records, self.inventory, self.tasks, settings.by_lifetimes)
+        self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes)
         self.admission = Admission(vm_settings, self.records)
         self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._changed)
         self.power = Power(
             self.inventory, self.hypervisor, self.admission, self.events, settings, self.tasks.busy
         )
-        self.building = Building(
+        self.provisioner = Provisioner(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -97,7 +97,7 @@ class Parts:
             self.power,
             self.admission,
             self.tasks,
-            self.building,
+            self.provisioner,
             self.snapshots,
             self.disks,
             self.clones,
@@ -106,18 +106,18 @@ class Parts:
             self.pools,
         )
         self.images = Images(self.inventory, self.pools, self.tasks)
-        self.leaving = Leaving(
+        self.migration = MigrationSource(
             self.inventory,
             self.pools,
             self.hypervisor,
             self.power,
             self.tasks,
-            self.building,
+            self.provisioner,
             self.admission,
             peers,
             node_name,
         )
-        self.arriving = Arriving(
+        self.arrivals = MigrationDestination(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -125,10 +125,10 @@ class Parts:
             self.admission,
             self.tasks,
             self.images,
-            self.building,
+            self.provisioner,
             peers,
         )
-        self.indexing = Indexing(self.inventory, self.pools, peers)
+        self.indexer = ImageIndexer(self.inventory, self.pools, peers)
         self.usage = Usage(self.power, data.root / "vm" / "usage")
         self.watch_troubles = partial(troubles.watch, self)
         self.agent = Agent(

@@ -10,16 +10,16 @@ import trio
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.orchestration.failover.service import FailoverService
-from novacron.orchestration.hosts.forwarding import Forwarder
+from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.moving.draining import Drains
-from novacron.orchestration.moving.peers import Node, Peers
+from novacron.orchestration.migration.drains import Drains
 from novacron.orchestration.parts import Parts
-from novacron.orchestration.placing.placing import Placing
-from novacron.orchestration.placing.rebalancing import Rebalancing
+from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.replicas import Replicas
 from novacron.orchestration.replication.service import Replication
+from novacron.orchestration.scheduler.rebalancer import Rebalancer
+from novacron.orchestration.scheduler.service import Scheduler
 
 if TYPE_CHECKING:
     from novacron.cluster.state.component import State
@@ -53,13 +53,13 @@ class Swarm:
         self.neighbours = Neighbours(own, peers, self._tell)
         self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks)
         known = (self.host, self.neighbours, self.forwarder)
-        self.placing = Placing(parts, *known, peers, settings.fill_to)
-        self.rebalancing = Rebalancing(parts, *known, settings.fill_to)
+        self.scheduler = Scheduler(parts, *known, peers, settings.fill_to)
+        self.rebalancer = Rebalancer(parts, *known, settings.fill_to)
         self.drains = Drains(parts, self.host, self.neighbours, peers, settings.fill_to)
         self.replication = Replication(
-            parts, self.host, self.neighbours, peers, self.placing.fetching
+            parts, self.host, self.neighbours, peers, self.scheduler.fetcher
         )
-        self.replicas = Replicas(parts, self.replication.holding)
+        self.replicas = Replicas(parts, self.replication.replica_store)
         self.failover = FailoverService(
             parts, self.host, self.neighbours, self.replication, settings, state, company
         )

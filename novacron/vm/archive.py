@@ -23,13 +23,13 @@ from pydantic import ValidationError
 
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm import images, volumes
+from novacron.vm.cloud_init.seed import seed_image
 from novacron.vm.description import NAME_PATTERN, Image, Machine, Snapshot
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.incoming import Progress, Received
-from novacron.vm.pools import Pool, Pools, publish
-from novacron.vm.recognition import PACKED
-from novacron.vm.seed import seed_image
+from novacron.vm.storage import images, volumes
+from novacron.vm.storage.formats import PACKED
+from novacron.vm.storage.incoming import Progress, Received
+from novacron.vm.storage.pools import Pool, Pools, publish
 
 FORMAT = 1
 DESCRIPTION, SUMS, VARIABLES = "machine.json", "SHA256SUMS", "uefi-variables.fd"

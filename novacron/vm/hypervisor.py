@@ -14,16 +14,16 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm import bridge, command_line, processes
-from novacron.vm.accelerator import Accelerator, probe
-from novacron.vm.command_line import Surroundings
 from novacron.vm.description import Disk, Hardware, Image, Machine
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.guest import Guest
-from novacron.vm.launcher import Launch, Launcher
-from novacron.vm.pools import Pools
-from novacron.vm.processes import Process
-from novacron.vm.qemu import Installed, Qemu, firmware
+from novacron.vm.qemu import bridge, command_line, processes
+from novacron.vm.qemu.accelerator import Accelerator, probe
+from novacron.vm.qemu.command_line import Surroundings
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.installation import Installed, Qemu, firmware
+from novacron.vm.qemu.launcher import Launch, Launcher
+from novacron.vm.qemu.processes import Process
+from novacron.vm.storage.pools import Pools
 
 OVERHEAD = 512 * MIB
 """Memory that a QEMU may take besides its guest's, where a control group limits it: emulation keeps

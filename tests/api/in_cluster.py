@@ -9,10 +9,10 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from novacron.ml.engine import Engine
-from novacron.orchestration.hosts.forwarding import Forwarder
+from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.status import HostStatus
-from novacron.orchestration.moving.peers import Node
+from novacron.orchestration.peers import Node
 from novacron.security import Principal
 from tests.orchestration.twins import Line
 
@@ -142,9 +142,9 @@ class InCluster:
         self.host = HostStandIn(line)
         self.neighbours = Neighbours(Node(line.name, line.name), line, self.tell)
         self.forwarder = Forwarder(line, self.neighbours, self.machines, self.tasks)
-        self.placing = PlacingStandIn(self)
-        self.rebalancing = RebalancingStandIn()
-        self.learning = LearningStandIn()
+        self.scheduler = PlacingStandIn(self)
+        self.rebalancer = RebalancingStandIn()
+        self.learner = LearningStandIn()
         self.failover = FailoverStandIn()
 
     async def tell(self, asked: dict[str, Any]) -> dict[str, Any]:

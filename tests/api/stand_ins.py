@@ -25,7 +25,7 @@ from novacron.errors import NotFoundError
 from novacron.monitoring.alerts.receivers import Webhook
 from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.events import Events
-from novacron.orchestration.usage import Usage
+from novacron.orchestration.metrics.usage import Usage
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
 from tests.api.machine_views import VM_ID, image_view, move_plan, vm_summary, vm_view
@@ -393,7 +393,7 @@ class OrchestrationStandIn(InCluster):
         self.available = True
         self.told: list[tuple[Any, ...]] = []
         self.machines = MachinesStandIn(self.told)
-        self.leaving = LeavingStandIn(self.told)
+        self.migration = LeavingStandIn(self.told)
         self.drains = DrainsStandIn(self.told)
         self.replicas = ReplicasStandIn()
         self.images = ImagesStandIn(self.told)

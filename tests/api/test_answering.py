@@ -15,7 +15,7 @@ import trio.testing
 from novacron.api.answering import Answering
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
-from novacron.orchestration.hosts.forwarding import CALL
+from novacron.orchestration.hosts.forwarder import CALL
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node, running
@@ -267,5 +267,5 @@ async def test_a_machine_is_made_on_the_node_that_is_named_and_else_on_the_best(
         for path in ("/vms", "/nodes/a/vms", "/nodes/b/vms"):
             created = await client.post(f"/api/v1{path}", json={"name": "db"})
             assert created.status_code == 202, created.text
-    assert pair.here.placing.named == [False, True]
-    assert pair.there.placing.named == [True]
+    assert pair.here.scheduler.named == [False, True]
+    assert pair.there.scheduler.named == [True]

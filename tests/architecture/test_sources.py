@@ -66,7 +66,7 @@ ALLOWED_BLOCKING = {
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
     ("novacron/environment/listening.py", "socket.getaddrinfo"): NUMERIC,
     ("novacron/cli/watching.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/vm/reaching.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (
         "novacron/cluster/authority_client.py",
         "socket.create_connection",

@@ -11,7 +11,7 @@ import pytest
 from novacron.cli.client import client_for, context_client
 from novacron.cli.context_file import Context, Contexts
 from novacron.cli.parser import build_parser
-from novacron.cli.vm.reaching import node_arguments
+from novacron.cli.vm.access import node_arguments
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 

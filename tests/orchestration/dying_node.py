@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from novacron.database.host_records import HostRecords
-from novacron.vm.guest import Guest
+from novacron.vm.qemu.guest import Guest
 from tests.orchestration.hosts import Host, until
 
 

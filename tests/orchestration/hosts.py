@@ -12,8 +12,8 @@ import trio
 from guest.build import APPEND, build
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.moving.peers import Node
 from novacron.orchestration.parts import Parts
+from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import CreateVm, Execute, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.swarm import Swarm
 from tests.orchestration.twins import Switchboard

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import trio
 
 from novacron.api.operations.answers import UsageHistory
-from novacron.orchestration import usage
-from novacron.orchestration.history import History
+from novacron.orchestration.metrics import usage
+from novacron.orchestration.metrics.history import History
 
 NOON, DAY = 1_800_000_000, 86400
 

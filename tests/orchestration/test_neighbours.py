@@ -12,7 +12,7 @@ from novacron.orchestration.hosts import neighbours
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.reports import Reports
 from novacron.orchestration.hosts.status import HostStatus, processor, read_host
-from novacron.orchestration.moving.peers import Node
+from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 from tests.orchestration.twins import Switchboard
 

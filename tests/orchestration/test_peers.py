@@ -5,8 +5,8 @@ import os
 import pytest
 import trio
 
-from novacron.orchestration.moving.messages import MOST, MessageInvalidError, decode, encode
-from novacron.orchestration.moving.peers import NodePeers, UnknownRequestError, short_window
+from novacron.orchestration.peer_messages import MOST, MessageInvalidError, decode, encode
+from novacron.orchestration.peers import NodePeers, UnknownRequestError, short_window
 from novacron.vm.errors import VmConflictError
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import Node

@@ -22,9 +22,9 @@ from novacron.orchestration.requests import (
     StopVm,
     TakeSnapshot,
 )
-from novacron.vm import volumes
 from novacron.vm.errors import VmConflictError
-from novacron.vm.point_in_time import written
+from novacron.vm.live.point_in_time import written
+from novacron.vm.storage import volumes
 from tests.orchestration.hosts import MIB, Host, bring, create, ended, state, until
 from tests.orchestration.replicas import content, hurry, next_round, write
 
@@ -48,9 +48,9 @@ def disks(parts, name="db"):
 
 async def replica(parts):
     """The disks that the machine would go on from."""
-    holding = parts.swarm.replication.holding
-    [last] = holding.rounds()
-    async with holding.held(last.machine) as (machine, _):
+    replica_store = parts.swarm.replication.replica_store
+    [last] = replica_store.rounds()
+    async with replica_store.held(last.machine) as (machine, _):
         pool = parts.pools.get("local")
         return {
             disk.name: content(pool.place(files.whole_file(machine.id, disk)))
@@ -212,11 +212,11 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
         await write(a, "write -P 1 0 1M")
         assert (await next_round(a))["node"] == "b"
 
-        await do(a, a.leaving.migrate, MigrateVm(vm="db", to="c"))
+        await do(a, a.migration.migrate, MigrateVm(vm="db", to="c"))
         await until(lambda: state(c, "db")["replica"]["node"], "a round from there")
         assert state(c, "db")["replica"].items() >= {"node": "b", "sent_bytes": 0}.items()
 
-        await do(c, c.leaving.migrate, MigrateVm(vm="db", to="b"))
+        await do(c, c.migration.migrate, MigrateVm(vm="db", to="b"))
         assert (await next_round(b))["node"] == "a"
         await until(lambda: not held_files(b), "the end of the replica beside its machine")
 
@@ -233,7 +233,9 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
 
 async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, monkeypatch):
     # Nothing is started: any file will do for the firmware.
-    monkeypatch.setattr("novacron.orchestration.building.firmware", lambda: (__file__, __file__))
+    monkeypatch.setattr(
+        "novacron.orchestration.machines.provisioner.firmware", lambda: (__file__, __file__)
+    )
     async with hosts[0].running() as a, hosts[1].running() as b:
         for name, kind in (("base", "disk"), ("kernel", "boot")):
             (tmp_path / name).write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa") * 2048)

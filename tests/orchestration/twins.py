@@ -9,7 +9,7 @@ import socket
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.moving.peers import Node, UnknownRequestError, answered, raised
+from novacron.orchestration.peers import Node, UnknownRequestError, answered, raised
 
 
 class Switchboard:

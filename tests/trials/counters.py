@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from novacron.units import MIB
-from novacron.vm.command_line import CONSOLE_LOG
+from novacron.vm.qemu.command_line import CONSOLE_LOG
 
 
 def build_image(directory: Path) -> Path:

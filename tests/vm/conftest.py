@@ -8,7 +8,7 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.vm.launcher import Launcher
+from novacron.vm.qemu.launcher import Launcher
 from tests.vm.launching import nothing_left
 
 

@@ -11,9 +11,9 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.description import Image
-from novacron.vm.images import accept
-from novacron.vm.incoming import receive
-from novacron.vm.pools import Pools
+from novacron.vm.storage.images import accept
+from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.pools import Pools
 
 CONTENT = bytes(range(256)) * 4096
 
@@ -86,6 +86,8 @@ async def chunks(path: Path, size: int = 100_000) -> AsyncIterator[bytes]:
             yield data
 
 
-async def imported(pools: Pools, path: Path, pool: str = "local", **options: object) -> Image:
-    received = await receive(pools, pools.get(pool), chunks(path), path.name)
+async def imported(
+    pools: Pools, path: Path, pool: str = "local", size: int = 0, **options: object
+) -> Image:
+    received = await receive(pools, pools.get(pool), chunks(path), path.name, size=size)
     return await accept(pools, received, **options)  # type: ignore[arg-type]

@@ -15,13 +15,13 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
-from novacron.vm import volumes
 from novacron.vm.archive import Unpacked, export, remove_unpacked, unpack
+from novacron.vm.cloud_init.seed import seed_image
 from novacron.vm.description import Disk, Image, Machine, Nic, Snapshot, new_id
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.incoming import receive
-from novacron.vm.pools import Pools
-from novacron.vm.seed import seed_image
+from novacron.vm.storage import volumes
+from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.pools import Pools
 from tests.vm.disk_files import (
     chunks,
     content,

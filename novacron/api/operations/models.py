@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Models(Group):
     async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """The models of this node, with their versions."""
-        engine = await self._orchestration.learning.engine()
+        engine = await self._orchestration.learner.engine()
         return {"models": [await served.view() for served in engine.models]}
 
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
@@ -35,7 +35,7 @@ class Models(Group):
                 remedy="leave out --traces to learn from the node's own links",
             )
         return self._started(
-            await self._orchestration.learning.train(request.model_dump(), str(caller))
+            await self._orchestration.learner.train(request.model_dump(), str(caller))
         )
 
     async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
@@ -51,7 +51,7 @@ class Models(Group):
         return await served.view()
 
     async def _served(self, request: requests.OfModel) -> Served:
-        return (await self._orchestration.learning.engine()).model(request.model)
+        return (await self._orchestration.learner.engine()).model(request.model)
 
     def table(self) -> tuple[Operation, ...]:
         row = partial(Operation, orchestrated=True)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.services import Services
     from novacron.orchestration.component import Orchestration
-    from novacron.orchestration.tasks import Task
+    from novacron.orchestration.tasks.queue import Task
 
 Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
 """Takes who asks and the request's record, and answers with plain values or an error of the

@@ -16,20 +16,20 @@ if TYPE_CHECKING:
 class Placement(Group):
     async def plan_creation(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Where a new machine would be made, and why there. Makes none."""
-        return await self._orchestration.placing.plan_new(request, here=caller.here)
+        return await self._orchestration.scheduler.plan_new(request, here=caller.here)
 
     async def plan(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Where a machine would run best, and why there. Moves nothing."""
-        return await self._orchestration.placing.plan(request)
+        return await self._orchestration.scheduler.plan(request)
 
     async def rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """Move machines that run, one after the other, until no node is fuller than it may be."""
-        rebalancing = self._orchestration.rebalancing
-        return self._started(await rebalancing.start(request, str(caller), caller.principal))
+        rebalancer = self._orchestration.rebalancer
+        return self._started(await rebalancer.start(request, str(caller), caller.principal))
 
     async def plan_rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """The moves that would be made, with what each costs and gains. Moves nothing."""
-        return await self._orchestration.rebalancing.plan(request, caller.principal)
+        return await self._orchestration.rebalancer.plan(request, caller.principal)
 
     def table(self) -> tuple[Operation, ...]:
         row = partial(Operation, orchestrated=True)

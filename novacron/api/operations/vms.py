@@ -27,8 +27,8 @@ class Vms(Group):
     async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Make a machine and start it, on the node that is best for it unless one is named. Refused at once
         where a name, image, port, size or the host's memory will not do. The task's result has the machine."""
-        placing = self._orchestration.placing
-        return await placing.create(request, str(caller), caller.principal, here=caller.here)
+        scheduler = self._orchestration.scheduler
+        return await scheduler.create(request, str(caller), caller.principal, here=caller.here)
 
     async def edit(self, caller: Caller, request: requests.EditVm) -> JsonObject:
         """Change a machine. Only what is given changes; `restart_needed` says whether some of it waits
@@ -81,12 +81,12 @@ class Vms(Group):
     async def migrate(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Move a machine to another node of the cluster. One that runs goes on running. The task's result
         has `seconds` and `downtime_seconds`."""
-        return self._started(await self._orchestration.leaving.migrate(request, str(caller)))
+        return self._started(await self._orchestration.migration.migrate(request, str(caller)))
 
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Whether a machine could move to another node, how much would be sent, and how long that would
         take. Moves nothing."""
-        return await self._orchestration.leaving.foresee(request)
+        return await self._orchestration.migration.foresee(request)
 
     async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:
         """Give a machine another, empty disk."""

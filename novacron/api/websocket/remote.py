@@ -117,7 +117,7 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
 
     Raises NovaCronError: as the stream would here.
     """
-    from novacron.orchestration.hosts.forwarding import error_of
+    from novacron.orchestration.hosts.forwarder import error_of
 
     frames = Frames(remote)
     failure: NovaCronError | None = None

@@ -5,14 +5,14 @@ from __future__ import annotations
 from novacron.cli.actions import add_group, add_shared_options
 from novacron.cli.stored import Subparsers
 from novacron.cli.vm import (
-    creating,
+    access,
+    archives,
+    create,
     disks,
-    looking,
-    migrating,
-    moving,
-    placing,
+    migrate,
+    placement,
     power,
-    reaching,
+    show,
     snapshots,
 )
 
@@ -34,15 +34,15 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     for module in (
-        creating,
-        looking,
+        create,
+        show,
         power,
-        reaching,
+        access,
         snapshots,
         disks,
-        moving,
-        migrating,
-        placing,
+        archives,
+        migrate,
+        placement,
     ):
         module.register(actions)
     add_shared_options(actions)

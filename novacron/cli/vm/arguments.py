@@ -122,7 +122,7 @@ def read_keys(text: str) -> list[str]:
     Raises:
       ArgumentError: there are none.
     """
-    from novacron.vm.ssh_keys import read_ssh_key
+    from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 
     if _KEY.match(text.strip()):
         return list(_judged(text.strip().partition(" ")[0], lambda: read_ssh_key(text)))
@@ -140,7 +140,7 @@ def read_user_data(text: str) -> str:
     Raises:
       ArgumentError: it cannot be read, or cloud-init would not take it.
     """
-    from novacron.vm.seed import check_user_data
+    from novacron.vm.cloud_init.seed import check_user_data
 
     content = read_file(Path(text).expanduser(), "the user data")
     return _judged(text, lambda: check_user_data(content))

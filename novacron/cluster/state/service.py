@@ -34,10 +34,10 @@ from novacron.cluster.state.messages import (
 )
 from novacron.cluster.state.mode import CHOSEN, Mode
 from novacron.cluster.state.remote import RemoteEngine
-from novacron.cluster.state.serving import Serving
+from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.voters.ability import Abilities, Ability
 from novacron.cluster.state.voters.growth import KEEPERS, Growth
-from novacron.cluster.state.voters.moving import move
+from novacron.cluster.state.voters.handover import move
 from novacron.cluster.state.voters.process import Voter
 from novacron.cluster.state.voters.upkeep import look_after
 from novacron.config.dwcp import AssSettings
@@ -98,7 +98,7 @@ class Service:
             network,
             self.about,
         )
-        self.serving = Serving(self._own_engine)
+        self.serving = StateServer(self._own_engine)
         self.growth = Growth(node_id, network, self.keepers, self, decided, settings.voters)
         self.handlers: Mapping[str, RequestHandler] = {
             ABOUT: self.keepers.hear,

@@ -13,13 +13,13 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.admission import check_ports
-from novacron.orchestration.failover.fitness import obstacle
 from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.machines.admission import check_ports
+from novacron.orchestration.machines.survival import obstacle
 from novacron.orchestration.parts import Parts
-from novacron.orchestration.placing.judging import fleet, host_of, host_of_neighbour, need_of
 from novacron.orchestration.replication.service import Replication
+from novacron.orchestration.scheduler.candidates import fleet, host_of, host_of_neighbour, need_of
 from novacron.placement.hosts import disk
 from novacron.vm.description import Image, Machine, Stored, Taken
 from novacron.vm.errors import VmUnavailableError
@@ -164,7 +164,10 @@ class HostedMachines:
             return
         self._promoting.add(id)
         try:
-            async with self._replication.holding.promoted(described.machine) as (machine, last):
+            async with self._replication.replica_store.promoted(described.machine) as (
+                machine,
+                last,
+            ):
                 await self._record(_Description(machine=machine), lost, last.at)
         finally:
             self._promoting.discard(id)
@@ -302,7 +305,7 @@ class HostedMachines:
         if described.holder != self._neighbours.own.id:
             return "its replica is on another node" if described.holder else "it has no replica"
         try:
-            async with self._replication.holding.held(described.machine) as (machine, _):
+            async with self._replication.replica_store.held(described.machine) as (machine, _):
                 await self._check(machine, runs=machine.wanted == "running")
         except NovaCronError as exc:
             return str(exc)
@@ -311,7 +314,7 @@ class HostedMachines:
     async def _check(self, machine: Machine, *, runs: bool) -> None:
         """Raises NovaCronError: it cannot be here."""
         self._inventory.check_name(machine.name)
-        await self._parts.building.check(machine)
+        await self._parts.provisioner.check(machine)
         if why := obstacle(machine, {}, self._parts.pools.all()):
             raise VmUnavailableError(f"{machine.name} cannot run here", why=why)
         if runs:

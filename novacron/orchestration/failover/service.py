@@ -12,13 +12,13 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes import virtualisation
 from novacron.orchestration.failover.engine import Failover
-from novacron.orchestration.failover.fitness import unfenced
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.machines.survival import unfenced
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.replication.service import Replication
-from novacron.orchestration.tasks import Task
+from novacron.orchestration.tasks.queue import Task
 from novacron.vm.description import Machine
 from novacron.vm.errors import VmUnavailableError
 

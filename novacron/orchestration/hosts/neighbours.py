@@ -19,7 +19,7 @@ from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
 from novacron.orchestration.hosts.status import HostStatus, read_host
-from novacron.orchestration.moving.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.references import SHORTEST
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError

@@ -21,9 +21,9 @@ from novacron.orchestration.hosts.status import (
     Processor,
     processor,
 )
-from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.parts import Parts
-from novacron.vm.pools import Pool
+from novacron.orchestration.peers import Node, Peers
+from novacron.vm.storage.pools import Pool
 
 POOL_PATIENCE: Final = 0.2
 """Seconds for a pool to say how full it is; past it what it said last is told. A network file system

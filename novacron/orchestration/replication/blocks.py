@@ -16,8 +16,8 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.units import KIB, MIB
-from novacron.vm import nbd
-from novacron.vm.point_in_time import View
+from novacron.vm.live.point_in_time import View
+from novacron.vm.storage import nbd
 
 BLOCK: Final = 64 * KIB
 """The unit that is compared and sent: a cluster of qcow2."""

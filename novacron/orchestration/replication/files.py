@@ -18,10 +18,10 @@ from typing import Final
 import trio
 
 from novacron.durable import fsync_directory, make_directory
-from novacron.vm import qemu_img, volumes
 from novacron.vm.description import Disk, Machine
-from novacron.vm.layers import backing_name, needed
-from novacron.vm.pools import Pool, Pools
+from novacron.vm.storage import qemu_img, volumes
+from novacron.vm.storage.layers import backing_name, needed
+from novacron.vm.storage.pools import Pool, Pools
 
 REPLICAS: Final = "replicas"
 SUPERSEDED: Final = "superseded"

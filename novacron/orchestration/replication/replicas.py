@@ -3,31 +3,31 @@
 from __future__ import annotations
 
 from novacron.component import JsonObject
-from novacron.orchestration.clones import copy_of
+from novacron.orchestration.machines.clones import copy_of
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.references import find
 from novacron.orchestration.replication import files
-from novacron.orchestration.replication.holding import Holding, Round
+from novacron.orchestration.replication.replica_store import ReplicaStore, Round
 from novacron.orchestration.requests import CloneReplica
-from novacron.orchestration.tasks import Running, Task
-from novacron.vm import volumes
+from novacron.orchestration.tasks.queue import Running, Task
 from novacron.vm.description import Machine
-from novacron.vm.point_in_time import written
+from novacron.vm.live.point_in_time import written
+from novacron.vm.storage import volumes
 
 
 class Replicas:
-    def __init__(self, parts: Parts, holding: Holding) -> None:
+    def __init__(self, parts: Parts, replica_store: ReplicaStore) -> None:
         self._parts = parts
-        self._holding = holding
+        self._replica_store = replica_store
         parts.tasks.handle("replica.clone", self._clone)
         parts.tasks.undo(
             "remove_files",
-            lambda machine: parts.building.remove_files(Machine.model_validate(machine)),
+            lambda machine: parts.provisioner.remove_files(Machine.model_validate(machine)),
         )
 
     async def list(self) -> JsonObject:
         found = []
-        for round in sorted(self._holding.rounds(), key=lambda one: one.machine.name.lower()):
+        for round in sorted(self._replica_store.rounds(), key=lambda one: one.machine.name.lower()):
             machine, used = round.machine, 0
             for disk in written(machine):
                 pool = self._parts.pools.get(disk.pool)
@@ -45,7 +45,7 @@ class Replicas:
 
     async def delete(self, reference: str) -> JsonObject:
         id = self._find(reference).machine.id
-        await self._holding.remove(id)
+        await self._replica_store.remove(id)
         return {"deleted": id}
 
     async def clone(self, wanted: CloneReplica, caller: str) -> Task:
@@ -59,11 +59,11 @@ class Replicas:
     async def _clone(self, running: Running) -> None:
         inventory, pools = self._parts.inventory, self._parts.pools
         original = self._find(running.task.arguments["id"]).machine
-        async with self._holding.held(original) as (original, round):
+        async with self._replica_store.held(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
             clone = copy_of(original, running.task.subject).model_copy(update=alone)
             await running.undo_with("remove_files", machine=clone.model_dump(mode="json"))
-            await self._holding.make_small_files(clone, round)
+            await self._replica_store.make_small_files(clone, round)
             for disk, copy in zip(written(original), written(clone), strict=True):
                 running.progress(f"copying {disk.name}")
                 pool, file = pools.get(disk.pool), files.whole_file(original.id, disk)
@@ -74,6 +74,6 @@ class Replicas:
         inventory.kept(clone)
 
     def _find(self, reference: str) -> Round:
-        known = {one.machine.id: one for one in self._holding.rounds()}
+        known = {one.machine.id: one for one in self._replica_store.rounds()}
         listing = "novacron replica list --node NODE"
         return find(reference, known, lambda one: one.machine.name, "replica here of", listing)

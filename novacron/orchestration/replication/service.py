@@ -13,21 +13,21 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.failover.fitness import check_replicable
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.moving.peers import Node, Peers
+from novacron.orchestration.machines.survival import check_replicable
 from novacron.orchestration.parts import Parts
-from novacron.orchestration.placing.fetching import Fetching
-from novacron.orchestration.placing.judging import fleet, host_of_neighbour, need_of
+from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import files
 from novacron.orchestration.replication.blocks import FAILURES, reason
-from novacron.orchestration.replication.holding import DROP, FIND, Holding
-from novacron.orchestration.replication.sending import SOON, send_round
-from novacron.vm import point_in_time
+from novacron.orchestration.replication.replica_store import DROP, FIND, ReplicaStore
+from novacron.orchestration.replication.rounds import SOON, send_round
+from novacron.orchestration.scheduler.candidates import fleet, host_of_neighbour, need_of
+from novacron.orchestration.scheduler.image_fetcher import ImageFetcher
 from novacron.vm.description import Machine, Stored
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_DEADLINE
+from novacron.vm.live import point_in_time
 
 log = logging.getLogger("novacron.replication")
 
@@ -76,14 +76,19 @@ class _Rounds:
 
 class Replication:
     def __init__(
-        self, parts: Parts, own: OwnHost, neighbours: Neighbours, peers: Peers, fetching: Fetching
+        self,
+        parts: Parts,
+        own: OwnHost,
+        neighbours: Neighbours,
+        peers: Peers,
+        fetcher: ImageFetcher,
     ) -> None:
         self._parts = parts
         self._machines = parts.inventory.machines
         self._own = own
         self._neighbours = neighbours
         self._peers = peers
-        self.holding = Holding(parts, peers, fetching)
+        self.replica_store = ReplicaStore(parts, peers, fetcher)
         self._records: dict[str, _Replicated] = {}
         self._rounds: dict[str, _Rounds] = {}
         self._slots = trio.CapacityLimiter(PARALLEL)
@@ -95,7 +100,7 @@ class Replication:
             record = _Replicated.model_validate_json(body)
             self._records[record.id] = record
             self._rounds[record.id] = _Rounds()
-        await self.holding.open()
+        await self.replica_store.open()
         self._parts.machines.replica = self.view
 
     async def run(self) -> None:
@@ -299,7 +304,7 @@ class Replication:
         """Have all but the holder remove what they have. Those that are away are told another time."""
         known, seen = {node.id for node in self._peers.all()}, self._peers.sees()
         if self.holder(id):
-            await self.holding.remove(id)
+            await self.replica_store.remove(id)
         for node in self._record(id).nodes - {self.holder(id)}:
             if node in seen:
                 await self._peers.ask(node, DROP, {"id": id})

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from novacron.cli.following import words
-from novacron.cli.vm.migrating import moved
+from novacron.cli.vm.migrate import moved
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 from tests.cli.test_node import at

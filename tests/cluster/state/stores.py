@@ -19,7 +19,7 @@ from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.gossip.store import GossipStore
 from novacron.cluster.state.messages import READ, WATCH, WRITE
 from novacron.cluster.state.remote import RemoteEngine, Sessions
-from novacron.cluster.state.serving import Serving
+from novacron.cluster.state.server import StateServer
 from novacron.config.schema import NetworkSettings
 from novacron.network import Network
 from novacron.network.session import PeerSession
@@ -33,7 +33,7 @@ FRAME = NetworkSettings().max_frame_bytes
 class _Line:
     """A session with the node that keeps the state, without the network between the two."""
 
-    def __init__(self, serving: Serving) -> None:
+    def __init__(self, serving: StateServer) -> None:
         self._handlers = {READ: serving.read, WRITE: serving.write, WATCH: serving.watch}
 
     def session(self, node_id: str) -> _Line:
@@ -49,7 +49,7 @@ class _Line:
 @asynccontextmanager
 async def asking(engine: Engine) -> AsyncIterator[StateClient]:
     """A client on a node that asks another one, which has *engine*."""
-    serving = Serving(lambda: engine)
+    serving = StateServer(lambda: engine)
     remote = RemoteEngine("another", cast(Sessions, _Line(serving)))
     yield StateClient(f"test-{uuid.uuid4()}", lambda: [remote])
     await serving.aclose()

@@ -22,7 +22,7 @@ from novacron.cluster.state.gossip.store import PREFIX, prefix_of
 from novacron.cluster.state.hybrid import HybridStore
 from novacron.cluster.state.messages import pack, unpack
 from novacron.cluster.state.mode import Mode
-from novacron.cluster.state.serving import Serving
+from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.store import StateStore
 from novacron.data_directory import DataDirectory
 from novacron.network.session import PeerSession
@@ -96,7 +96,7 @@ ENGINES: dict[str, Opener] = {
 async def test_a_node_that_stops_lets_those_go_who_wait_for_changes(tmp_path: Path) -> None:
     state = EmbeddedState(tmp_path / "state.db", DataDirectory(tmp_path))
     await state.open()
-    serving = Serving(lambda: state)
+    serving = StateServer(lambda: state)
     revision = (await StateClient("node", lambda: [state]).list("")).revision
     asked = pack({"prefix": "", "after": list(revision), "within": 60})
     answers = []

@@ -21,7 +21,7 @@ from novacron.cluster.state.etcd.access import outside_members
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
-from novacron.cluster.state.voters.moving import move
+from novacron.cluster.state.voters.handover import move
 from novacron.cluster.state.voters.upkeep import make_room
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory

@@ -15,7 +15,7 @@ from novacron.dwcp.pba import history
 from novacron.dwcp.pba.flows import MoveFlow
 from novacron.dwcp.pba.history import History, Point
 from novacron.dwcp.pba.service import Pba
-from novacron.orchestration.moving.ways import far_nodes
+from novacron.orchestration.migration.timetable import far_nodes
 
 
 class Wire:

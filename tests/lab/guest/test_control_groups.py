@@ -11,8 +11,8 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.vm.launcher import PROGRAM, Child, Launch, Launcher
-from novacron.vm.processes import wait_ended
+from novacron.vm.qemu.launcher import PROGRAM, Child, Launch, Launcher
+from novacron.vm.qemu.processes import wait_ended
 from tests.vm.launching import nothing_left
 
 MOUNT = Path("/sys/fs/cgroup")

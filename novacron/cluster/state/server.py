@@ -1,0 +1,176 @@
+"""Answers nodes that ask this one for the state, which it keeps.
+
+A watch goes on between two requests: the other end asks from where the last answer ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+import trio
+
+from novacron.cluster.state.engine import Engine, EngineWatch, Ticket
+from novacron.cluster.state.errors import StateAwayError, StateInvalidError
+from novacron.cluster.state.messages import (
+    FULL,
+    change_row,
+    entry_row,
+    failed,
+    pack,
+    read_commit,
+    read_revision,
+    unpack,
+)
+from novacron.cluster.state.store import Change, Entry, Revision, check_commit, check_key
+from novacron.errors import NovaCronError
+from novacron.network.session import PeerSession
+
+LONGEST_POLL: Final = 60.0
+IDLE: Final = 30.0
+"""Seconds that a watch is kept for who does not ask on."""
+MOST_WATCHES: Final = 4096
+
+
+class StateServer:
+    """
+    Args:
+      engine: What this node keeps the state in; None: it does not.
+    """
+
+    def __init__(self, engine: Callable[[], Engine | None]) -> None:
+        self._engine = engine
+        self._polls: set[trio.CancelScope] = set()
+        self._leaving = False
+        self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
+
+    async def read(self, session: PeerSession, body: bytes) -> bytes:
+        return await self._answered(body, self._read)
+
+    async def write(self, session: PeerSession, body: bytes) -> bytes:
+        return await self._answered(body, self._write)
+
+    async def watch(self, session: PeerSession, body: bytes) -> bytes:
+        async def changes(engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
+            return await self._changes(session, engine, asked)
+
+        return await self._answered(body, changes)
+
+    async def _answered(self, body: bytes, handler: Any) -> bytes:
+        try:
+            engine = self._engine()
+            if engine is None:
+                raise StateAwayError("this node does not keep the state")
+            try:
+                answer = await handler(engine, unpack(body))
+            except (KeyError, TypeError, ValueError) as exc:
+                raise StateInvalidError(
+                    "a node sent a bad message about the shared state", why=repr(exc)
+                ) from exc
+        except NovaCronError as exc:
+            answer = failed(exc)
+        return pack(answer)
+
+    async def _read(self, engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
+        eventual = bool(asked["eventual"])
+        if "key" in asked:
+            check_key(asked["key"])
+            entry, revision = await engine.get(asked["key"], eventual=eventual)
+            return {"entry": entry and entry_row(entry), "revision": list(revision)}
+        at = asked["at"] and read_revision(asked["at"])
+        page = await engine.page(str(asked["prefix"]), str(asked["after"]), at, eventual=eventual)
+        if page is None:
+            return {"entries": None}
+        kept = _fitting(page.entries)
+        return {
+            "entries": [entry_row(entry) for entry in page.entries[:kept]],
+            "revision": list(page.revision),
+            "more": page.more or kept < len(page.entries),
+        }
+
+    async def _write(self, engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
+        commits = [read_commit(row) for row in asked["commits"]]
+        for commit in commits:
+            check_commit(commit.expected, commit.changes)
+        check_key(asked["writer"])
+        ticket = Ticket(asked["writer"], str(asked["request"]), read_revision(asked["seen"]))
+        outcome = await engine.apply(ticket, commits)
+        made = None if outcome.made is None else list(outcome.made)
+        return {"made": made, "revision": list(outcome.revision)}
+
+    # --- Watches -----------------------------------------------------------------------------------
+
+    async def _changes(
+        self, session: PeerSession, engine: Engine, asked: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        if self._leaving:
+            raise StateAwayError("this node is stopping")
+        prefix, after = str(asked["prefix"]), read_revision(asked["after"])
+        await self._forget_idle()
+        kept = self._watches.pop((session, prefix, after), None)
+        watch = kept[0] if kept else await engine.watch(prefix, after)
+        found: Sequence[Change] = ()
+        position = after
+        try:
+            with trio.move_on_after(min(float(asked["within"]), LONGEST_POLL)) as poll:
+                self._polls.add(poll)
+                try:
+                    while not found:
+                        found, position = await watch.next()
+                finally:
+                    self._polls.discard(poll)
+            fitting = _whole_commits(found)
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await watch.aclose()
+            raise
+        if fitting < len(found):
+            # What is left out is watched anew from there.
+            await watch.aclose()
+            found, position = found[:fitting], found[fitting - 1].revision
+        else:
+            place = (session, prefix, position)
+            twin = self._watches.get(place)
+            self._watches[place] = (watch, trio.current_time() + IDLE)
+            if twin is not None:
+                await twin[0].aclose()
+        return {"changes": [change_row(change) for change in found], "position": list(position)}
+
+    def drain(self) -> None:
+        """Answer those who wait for changes: a session ends when nothing is in flight on it."""
+        self._leaving = True
+        for poll in self._polls:
+            poll.cancel()
+
+    async def _forget_idle(self) -> None:
+        now = trio.current_time()
+        for place, (watch, until) in list(self._watches.items()):
+            if until < now or len(self._watches) > MOST_WATCHES:
+                del self._watches[place]
+                await watch.aclose()
+
+    async def aclose(self) -> None:
+        watches, self._watches = self._watches, {}
+        for watch, _ in watches.values():
+            await watch.aclose()
+
+
+def _fitting(entries: Sequence[Entry | Change]) -> int:
+    """How many of *entries* an answer holds."""
+    total = 0
+    for number, entry in enumerate(entries):
+        total += len(entry.value or b"") + len(entry.key)
+        if number and total > FULL:
+            return number
+    return len(entries)
+
+
+def _whole_commits(changes: Sequence[Change]) -> int:
+    """The same, without parting what was changed together."""
+    fitting = min(_fitting(changes), 800)
+    while 0 < fitting < len(changes) and changes[fitting - 1].revision == changes[fitting].revision:
+        fitting -= 1
+    if fitting or not changes:
+        return fitting
+    first = changes[0].revision
+    return sum(change.revision == first for change in changes)

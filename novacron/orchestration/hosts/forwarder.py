@@ -1,0 +1,225 @@
+"""Passing a call on to the node that it is about.
+
+Only what an authenticated caller asked this node for is passed on, with who that is, his role and what
+he is narrowed to. The other node judges him anew, and puts on record what it does.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
+from novacron.errors import (
+    ConflictError,
+    DeniedError,
+    InvalidError,
+    LimitError,
+    NetworkError,
+    NotFoundError,
+    NovaCronError,
+    RemoteProtocolError,
+    TransientError,
+)
+from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbours
+from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
+from novacron.security import Principal
+from novacron.units import MIB
+from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError, VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+
+    from novacron.orchestration.machines.service import Machines
+    from novacron.orchestration.tasks.queue import Tasks
+
+CALL: Final = "operation.call"
+STREAM: Final = "operation.stream"
+ANSWER_WITHIN: Final = 28.0
+"""Seconds for what lasts no longer by itself: less than ``api.request_timeout``, so that the caller hears
+which node did not answer."""
+AT_ONCE: Final = 32
+"""Calls under way to one node: half of what a session takes, which moves and others need as well."""
+WINDOW: Final = 4 * MIB
+"""Bytes on their way in a stream."""
+_TASKS: Final = 4096
+"""Tasks of which it is known where they are."""
+
+_BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
+    403: DeniedError,
+    404: NotFoundError,
+    409: ConflictError,
+    422: InvalidError,
+    429: LimitError,
+    502: RemoteProtocolError,
+    503: TransientError,
+}
+
+
+class Forwarder:
+    def __init__(
+        self, peers: Peers, neighbours: Neighbours, machines: Machines, tasks: Tasks
+    ) -> None:
+        self._peers = peers
+        self._neighbours = neighbours
+        self._machines = machines
+        self._own_tasks = tasks
+        self._tasks: OrderedDict[str, Node] = OrderedDict()
+        self._turns: dict[str, trio.CapacityLimiter] = {}
+
+    async def owner(self, request: BaseModel, principal: Principal, node: str = "") -> Node | None:
+        """The node that *request* is about; None: this one, also where nothing says another.
+
+        A machine or task of this node goes before others of the same name: it costs nothing to look.
+
+        Args:
+          node: The one that the caller named.
+
+        Raises VmError: there is no such node, or it is not clear which has the machine.
+        """
+        if node:
+            found = self._neighbours.find(node)
+            return None if found.id == self._neighbours.own.id else found
+        if vm := getattr(request, "vm", None):
+            if self._machines.has(vm) or not self._peers.all():
+                return None
+            neighbour = await self._neighbours.owner(vm)
+            return neighbour.node if neighbour else None
+        if task := getattr(request, "task", None):
+            return await self._owner_of_task(task, principal)
+        return None
+
+    async def ask(
+        self,
+        node: Node,
+        operation: str,
+        request: BaseModel,
+        principal: Principal,
+        *,
+        lasts: float = 0.0,
+    ) -> JsonObject:
+        """Call the *operation* of that name on *node*.
+
+        Args:
+          lasts: Seconds that it may take beyond what any may.
+
+        Raises:
+          VmUnresponsiveError: no answer. It may have been done.
+          NovaCronError: as it would here.
+        """
+        limiter = self._turns.setdefault(node.id, trio.CapacityLimiter(AT_ONCE))
+        async with limiter:
+            answer: JsonObject = await self._ask(
+                node, CALL, _call(operation, request, principal), ANSWER_WITHIN + lasts
+            )
+        for task in (answer.get("task"), *(answer.get("tasks") or ())):
+            if isinstance(task, dict) and "id" in task:
+                self._remember(task["id"], node)
+        return answer
+
+    async def ask_each(
+        self, operation: str, request: BaseModel, principal: Principal
+    ) -> list[tuple[Node, JsonObject]]:
+        """Call *operation* on all other nodes; return the answers that arrive within a second."""
+        found: list[tuple[Node, JsonObject]] = []
+
+        async def ask(node: Node) -> None:
+            with suppress(NovaCronError):
+                found.append((node, await self.ask(node, operation, request, principal)))
+
+        with trio.move_on_after(PATIENCE):
+            async with trio.open_nursery() as nursery:
+                for node in self._neighbours.in_touch():
+                    nursery.start_soon(ask, node)
+        return found
+
+    async def open(
+        self, node: Node, stream: str, request: BaseModel, principal: Principal
+    ) -> ByteStream:
+        """The *stream* of that name on *node*. Raises as :meth:`ask`."""
+        said = await self._ask(node, STREAM, _call(stream, request, principal), ANSWER_WITHIN)
+        return await self._peers.open_stream(node.id, str(said["service"]), WINDOW)
+
+    async def _ask(self, node: Node, method: str, body: JsonObject, within: float) -> JsonObject:
+        try:
+            said = await self._peers.ask(node.id, method, body, within=within)
+        except UnknownRequestError as exc:
+            raise VmUnavailableError(
+                f"{node.name} takes no calls from other nodes",
+                why=exc.why,
+                remedy="upgrade it, or ask it itself: run the command there, or with --address",
+            ) from exc
+        except NetworkError as exc:
+            raise VmUnresponsiveError(
+                f"{node.name} did not answer",
+                why=str(exc),
+                remedy="it may have done what it was asked for; `novacron nodes` says who sees it",
+            ) from exc
+        if "problem" in said:
+            raise error_of(said["problem"])
+        answer: JsonObject = said["answer"]
+        return answer
+
+    # --- Tasks -----------------------------------------------------------------------------------
+
+    def _remember(self, task: str, node: Node) -> None:
+        self._tasks[task] = node
+        self._tasks.move_to_end(task)
+        while len(self._tasks) > _TASKS:
+            self._tasks.popitem(last=False)
+
+    async def _owner_of_task(self, reference: str, principal: Principal) -> Node | None:
+        try:
+            self._own_tasks.view(reference)
+        except VmNotFoundError:
+            pass
+        else:
+            return None
+        if not self._peers.all():
+            return None
+        if reference in self._tasks:
+            return self._tasks[reference]
+        # This node has restarted meanwhile, or another one was asked for it.
+        from novacron.orchestration.requests import WatchTask
+
+        found = await self.ask_each("task.read", WatchTask(task=reference), principal)
+        for node, task in found:
+            self._remember(task["id"], node)
+        return found[0][0] if found else None
+
+
+def _call(name: str, request: BaseModel, principal: Principal) -> JsonObject:
+    return {
+        "name": name,
+        # What the caller did not say is the other node's to fill in: its release may know it better.
+        "request": request.model_dump(mode="json", exclude_unset=True),
+        "caller": {
+            "kind": principal.kind,
+            "name": principal.name,
+            "role": principal.role.value,
+            "resources": list(principal.resources),
+        },
+    }
+
+
+def error_of(told: Mapping[str, Any]) -> NovaCronError:
+    """The other node's error, as a local exception."""
+    code = str(told["code"])
+    known = code in KINDS and told["status"] in _BY_STATUS
+    kind = KINDS[code] if known else _kind(int(told["status"]), code)
+    return kind(
+        str(told["what"]), why=str(told["why"]), remedy=str(told["remedy"]), key=str(told["key"])
+    )
+
+
+@lru_cache(maxsize=64)
+def _kind(status: int, code: str) -> type[NovaCronError]:
+    """The error that has this *status*, with the *code* that the other node gave it."""
+    base = _BY_STATUS.get(status, RemoteProtocolError)
+    return type(base.__name__, (VmError, base), {"code": code})

@@ -1,0 +1,169 @@
+"""Between machines and the ML engine: what it learns of their lives, what it tells placement, training as a task."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+import zlib
+from collections import defaultdict, deque
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import HostRecords, Put
+from novacron.ml.errors import ModelUnavailableError
+from novacron.orchestration.machines.inventory import Inventory
+from novacron.orchestration.tasks.queue import Running, Task, Tasks
+from novacron.record import Record
+from novacron.vm.description import Machine
+
+if TYPE_CHECKING:
+    from novacron.ml.component import Ml
+    from novacron.ml.engine import Engine
+    from novacron.placement.core import Fleet
+    from novacron.placement.lifetimes import Curves
+
+KEPT_LIVES: Final = 10_000
+"""How many lifetimes of deleted machines are kept. Each takes the slot that its id falls on, so old
+ones give way by and by."""
+SERIES_SECONDS: Final = 300.0
+"""Machines are a series if their names differ in digits only and they were made within this time."""
+
+
+class Life(Record):
+    """As much of a machine as says how long it may live."""
+
+    name: str
+    cpus: int
+    memory_bytes: int
+    created_at: float
+    deleted_at: float | None = None
+
+
+def life_of(machine: Machine) -> Life:
+    return Life(machine.name, machine.cpus, machine.memory_bytes, machine.created_at)
+
+
+def ending(machine: Machine) -> Put:
+    """The change that remembers how long a machine lived that is deleted now."""
+    life = life_of(machine)._replace(deleted_at=time.time())
+    slot = zlib.crc32(machine.id.encode()) % KEPT_LIVES
+    return Put("life", str(slot), None, json.dumps(life._asdict()))
+
+
+def classified(lives: Iterable[Life]) -> dict[Life, tuple[int, float]]:
+    """The kind of each and the seconds it has lived, the oldest first. Imports numpy."""
+    from novacron.placement.lifetimes import kind_of
+
+    series: dict[str, deque[float]] = defaultdict(deque)
+    found, now = {}, time.time()
+    for life in sorted(lives, key=lambda life: life.created_at):
+        before = series[re.sub(r"\d", "", life.name.lower())]
+        while before and before[0] < life.created_at - SERIES_SECONDS:
+            before.popleft()
+        kind = kind_of(life.cpus, life.memory_bytes, len(before))
+        found[life] = kind, (life.deleted_at or now) - life.created_at
+        before.append(life.created_at)
+    return found
+
+
+class Learner:
+    """Args:
+    places: Whether lifetimes count in placement.
+    """
+
+    def __init__(
+        self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool
+    ) -> None:
+        self._records = records
+        self._inventory = inventory
+        self._tasks = tasks
+        self._places = places
+        self.ml: Ml | None = None
+        tasks.handle("ml.train", self._train, idle=True)
+
+    async def engine(self) -> Engine:
+        """Raises ModelUnavailableError."""
+        if self.ml is None or not self.ml.available:
+            raise ModelUnavailableError(
+                "this node has no models",
+                why="its component ml does not serve",
+                remedy="`novacron components` says why",
+            )
+        return await self.ml.engine()
+
+    async def lives(self) -> list[tuple[int, float, bool]]:
+        """The lifetimes of this node's machines, present and deleted."""
+        ended = await self._records.load("life")
+        present = list(map(life_of, self._inventory.machines.values()))
+
+        def rows() -> list[tuple[int, float, bool]]:
+            found = classified([*present, *(Life._read(json.loads(body)) for body in ended)])
+            return [(*seen, life.deleted_at is not None) for life, seen in found.items()]
+
+        return await trio.to_thread.run_sync(rows)
+
+    def life(self, machine: Machine) -> tuple[int, float]:
+        """``Need.life`` of a machine of this node."""
+        return classified({life_of(one) for one in (machine, *self._inventory.machines.values())})[
+            life_of(machine)
+        ]
+
+    async def foresee(
+        self, fleet: Fleet, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life] = ()
+    ) -> dict[str, tuple[int, float]]:
+        """Tell *fleet* when its hosts will be empty. Returns ``Need.life`` of those *coming*, by name; nothing
+        where there is no model.
+
+        Args:
+          listed: The machines of each host, by its id.
+        """
+        if not self._places or self.ml is None or not self.ml.available:
+            return {}
+        curves = await (await self.ml.engine()).lifetimes(self.lives)
+        if curves is None:
+            return {}
+        return await trio.to_thread.run_sync(_foresee, fleet, curves, listed, coming)
+
+    async def train(self, arguments: JsonObject, caller: str) -> Task:
+        """One training at a time. Raises ModelError."""
+        name = (await self.engine()).model(arguments["model"]).name
+        return await self._tasks.submit("ml.train", name, arguments, caller=caller, holds=["ml"])
+
+    async def _train(self, running: Running) -> None:
+        name, arguments = running.task.subject, running.task.arguments
+        engine = await self.engine()
+        result = await engine.train(
+            name,
+            arguments["seed"],
+            arguments["traces"],
+            self.lives,
+            lambda done: running.progress("training", round(100 * done), 100, "steps"),
+        )
+        promoted = arguments["promote"] and result["better"]
+        if promoted:
+            await engine.model(name).promote(result["version"])
+        await running.commit(result=result | {"promoted": promoted})
+
+
+def _foresee(
+    fleet: Fleet, curves: Curves, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life]
+) -> dict[str, tuple[int, float]]:
+    import numpy
+
+    from novacron.placement.lifetimes import Outlook
+
+    places = {
+        Life(vm["name"], vm["cpus"], vm["memory_bytes"], vm["created_at"]): index
+        for index, host in enumerate(fleet.hosts)
+        for vm in listed[host.id]
+        if vm["state"] in ("running", "paused") and "created_at" in vm
+    }
+    found = classified([*places, *coming])
+    kinds, ages = numpy.array([found[life] for life in places]).reshape(-1, 2).T
+    at = numpy.fromiter(places.values(), int)
+    fleet.outlook = Outlook(curves, len(fleet.hosts), kinds.astype(int), ages, at)
+    return {life.name: found[life] for life in coming}

@@ -1,0 +1,104 @@
+"""A machine as the node shows it: its description, and what it is doing."""
+
+from __future__ import annotations
+
+import time
+
+from novacron.component import JsonObject
+from novacron.orchestration.machines.power import Power
+from novacron.vm.description import Machine
+from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
+from novacron.vm.qemu.guest import Guest
+
+_DOING = {
+    "vm.create": "creating",
+    "vm.clone": "creating",
+    "vm.import": "creating",
+    "vm.delete": "deleting",
+    "vm.start": "starting",
+    "vm.stop": "stopping",
+}
+"""The state shown for a stopped machine while a task works on it."""
+
+
+def summary(machine: Machine, power: Power, busy: str, accelerator: str) -> JsonObject:
+    """The fields of a machine in a list."""
+    guest = power.guests.get(machine.id)
+    started = guest.started_at if guest else None
+    return {
+        "id": machine.id,
+        "name": machine.name,
+        "state": guest.state if guest else _DOING.get(busy, "stopped"),
+        "why": guest.why if guest else "",
+        "cpus": machine.cpus,
+        "memory_bytes": machine.memory_bytes,
+        "image": machine.image,
+        "addresses": list(guest.addresses) if guest else [],
+        "publish": [port.model_dump() for nic in machine.nics for port in nic.publish],
+        "uptime_seconds": None if started is None else max(0.0, time.time() - started),
+        "started_at": started,
+        "pid": guest.process.pid if guest else None,
+        "accelerator": accelerator if guest else None,
+        "wanted": machine.wanted,
+        "restart_needed": machine.restart_needed and guest is not None,
+        "restart": machine.restart,
+        "autostart": machine.autostart,
+        "after": list(machine.after),
+        "ready": machine.ready,
+        "near": list(machine.near),
+        "away_from": list(machine.away_from),
+        "where": machine.where,
+        "network_bps": machine.network_bps,
+        "on_node_loss": machine.on_node_loss,
+        "on_host_shutdown": machine.on_host_shutdown,
+        "replicate_seconds": machine.replicate_seconds or None,
+        "taken_from": machine.taken.node_name if machine.taken else None,
+        "taken_at": machine.taken.at if machine.taken else None,
+        "taken_replica_at": machine.taken.replica_at if machine.taken else None,
+        "created_at": machine.created_at,
+        "restarts": power.restarts.get(machine.id, 0),
+        "last_exit": power.last_exit.get(machine.id),
+    }
+
+
+def details(
+    machine: Machine, guest: Guest | None, used: dict[str, int], directory: str
+) -> JsonObject:
+    """The further fields in the view of one machine. *used*: bytes that each disk takes, by its id."""
+    return {
+        "disks": [
+            {
+                "name": disk.name,
+                "kind": disk.kind,
+                "pool": disk.pool,
+                "size_bytes": disk.size_bytes,
+                "used_bytes": used.get(disk.id, 0),
+                "format": disk.format,
+                "image": disk.image,
+            }
+            for disk in machine.disks
+        ],
+        "nics": [{"kind": nic.kind, "bridge": nic.bridge, "mac": nic.mac} for nic in machine.nics],
+        "snapshots": [
+            {
+                "name": snapshot.name,
+                "created_at": snapshot.created_at,
+                "memory": snapshot.memory is not None,
+                "size_bytes": snapshot.memory_bytes,
+                "current": snapshot.id == machine.current,
+            }
+            for snapshot in machine.snapshots
+        ],
+        "firmware": machine.firmware,
+        "machine_type": machine.machine_type,
+        "cpu_model": machine.cpu_model,
+        "kernel": machine.kernel,
+        "initrd": machine.initrd,
+        "append": machine.append,
+        "display": machine.display,
+        "console_log": f"{directory}/{CONSOLE_LOG}",
+        "sockets": {
+            "monitor": f"{directory}/{OPERATORS_MONITOR}" if guest else None,
+            "screen": f"{directory}/{SCREEN}" if guest and machine.display == "vnc" else None,
+        },
+    }

@@ -1,0 +1,1 @@
+"""Usage and troubles of the host and its machines, for graphs and alert rules."""

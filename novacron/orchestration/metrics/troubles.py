@@ -1,0 +1,82 @@
+"""Metrics of what is wrong with this node's machines, replicas and pools: alert rules read them."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.observe import Gauge
+from novacron.orchestration.metrics.usage import INTERVAL
+
+if TYPE_CHECKING:
+    from novacron.orchestration.parts import Parts
+    from novacron.vm.storage.pools import Pool
+
+CALM = 1.0
+"""Least seconds between two looks at all machines."""
+
+_down = Gauge(
+    "novacron_vm_down",
+    "1 while a machine should run and does not, and neither an operator nor a task is the cause.",
+    ("vm",),
+)
+_crashed = Gauge(
+    "novacron_vm_crash_timestamp_seconds",
+    "When a machine last ended without shutting down.",
+    ("vm",),
+)
+_taken = Gauge(
+    "novacron_vm_takeover_timestamp_seconds", "When a machine was taken from a lost node.", ("vm",)
+)
+_copied = Gauge(
+    "novacron_vm_replica_timestamp_seconds",
+    "The moment that a machine's replica is of; 0 until its first copy is whole.",
+    ("vm",),
+)
+_interval = Gauge(
+    "novacron_vm_replica_interval_seconds", "How often a machine is to be replicated.", ("vm",)
+)
+_size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("pool",))
+_free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
+
+
+async def watch(parts: Parts) -> None:
+    async with trio.open_nursery() as nursery:
+        for pool in parts.pools.all():
+            nursery.start_soon(_measure, parts, pool)
+        while True:
+            position = parts.events.number - 1
+            _look(parts)
+            await parts.events.read(position, INTERVAL, "vm")
+            await trio.sleep(CALM)
+
+
+def _look(parts: Parts) -> None:
+    for gauge in (_down, _crashed, _taken, _copied, _interval):
+        gauge.values.clear()
+    busy = parts.tasks.all_busy()
+    for id, machine in parts.inventory.machines.items():
+        name, guest = machine.name, parts.power.guests.get(id)
+        # One that its operator has paused gives no reason.
+        halted = guest is None or (guest.state != "running" and guest.why)
+        if machine.wanted == "running" and halted and id not in busy:
+            _down.set(1, name)
+        if id in parts.power.crashed_at:
+            _crashed.set(parts.power.crashed_at[id], name)
+        if machine.taken is not None:
+            _taken.set(machine.taken.at, name)
+        if replica := parts.machines.replica(machine):
+            _copied.set(replica["copied_at"] or 0, name)
+            _interval.set(machine.replicate_seconds, name)
+
+
+async def _measure(parts: Parts, pool: Pool) -> None:
+    while True:
+        with contextlib.suppress(NovaCronError):
+            space = await parts.pools.space(pool)
+            _size.set(space.size_bytes, pool.name)
+            _free.set(space.free_bytes, pool.name)
+        await trio.sleep(INTERVAL)

@@ -1,0 +1,134 @@
+"""A machine of another node as it would be on this one. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from novacron.orchestration.migration.offer import KeptFile, Offer
+from novacron.vm.description import Disk, Hardware, Image, Machine, Snapshot
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.storage import volumes
+from novacron.vm.storage.pools import LOCAL, Pool
+
+
+class Adaptation:
+    """Which pool and which image here takes the place of each there.
+
+    Attributes:
+      stays: pools that both nodes mount: what lies there stays there.
+    """
+
+    def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:
+        self._offer = offer
+        self._pools = {pool.name for pool in pools}
+        self.stays = {pool.name for pool in pools if pool.shared and pool.name in offer.shared}
+        known = {(image.kind, image.sha256): image for image in images}
+        self._here = {image.id: known.get((image.kind, image.sha256)) for image in offer.images}
+
+    def pool(self, name: str) -> str:
+        """Where here lies what lies in the pool *name* there."""
+        return name if name in self._pools else LOCAL
+
+    def image(self, id: str | None) -> Image | None:
+        """The image here that is the same as the one with that id there."""
+        return self._here.get(id) if id else None
+
+    def missing(self) -> list[Image]:
+        """Images that the machine cannot be without, and that this node has not."""
+        machine = self._offer.machine
+        needed: set[str | None] = {file.image for file in self.files()}
+        for one in (machine, *(one.hardware for one in machine.snapshots)):
+            if one is not None:
+                needed |= {one.kernel, one.initrd}
+                needed |= {disk.image for disk in one.disks if disk.kind == "cdrom"}
+        images = self._offer.images
+        return [one for one in images if one.id in needed and self._here[one.id] is None]
+
+    def files(self) -> list[KeptFile]:
+        """Those of its snapshots that have to come along.
+
+        Raises VmUnavailableError: two of them would be the same file here.
+        """
+        found = [file for file in self._offer.files if file.pool not in self.stays]
+        places = Counter((self.pool(file.pool), file.file) for file in found)
+        for file in found:
+            if places[self.pool(file.pool), file.file] > 1 and file.pool not in self._pools:
+                raise VmUnavailableError(
+                    f"{self._offer.machine.name} needs the pool {file.pool}",
+                    why="its snapshots have files of one name in several pools",
+                    remedy=f"add a pool {file.pool} to the other node's configuration",
+                    key="vm.pools",
+                )
+        return found
+
+    def disk_bytes(self) -> dict[str, int]:
+        """The bytes to receive for each disk, by its id; what lies in a pool of both does not."""
+        here = {disk.id: disk for disk in self.machine().disks}
+        sizes = {image.id: image.file_bytes for image in self._offer.images}
+        found = {}
+        for disk in self._offer.machine.disks:
+            if disk.kind == "disk" and disk.pool not in self.stays:
+                # Without its image here it is copied whole.
+                alone = here[disk.id].image is None and disk.id not in self._offer.above
+                below = sizes.get(disk.image or "", 0) if alone else 0
+                found[disk.id] = self._offer.used_bytes.get(disk.id, 0) + below
+        return found
+
+    def machine(self) -> Machine:
+        """The machine as it would be here."""
+        machine = self._offer.machine
+        return machine.model_copy(
+            update=self._changes(machine)
+            | {
+                "pool": self.pool(machine.pool),
+                "taken": None,
+                "snapshots": tuple(self._snapshot(one) for one in machine.snapshots),
+            }
+        )
+
+    def next_hardware(self, machine: Machine) -> Hardware:
+        """The hardware that the arrived *machine* gets at its next start: edits that its QEMU has not
+        taken up travel with it."""
+        kept = {disk.id for disk in self._offer.next.disks}
+        return self._offer.next.model_copy(
+            update={
+                "disks": tuple(disk for disk in machine.disks if disk.id in kept),
+                "kernel": machine.kernel,
+                "initrd": machine.initrd,
+            }
+        )
+
+    def _snapshot(self, snapshot: Snapshot) -> Snapshot:
+        if snapshot.hardware is None:
+            return snapshot
+        hardware = snapshot.hardware.model_copy(update=self._changes(snapshot.hardware))
+        return snapshot.model_copy(update={"hardware": hardware})
+
+    def _changes(self, hardware: Hardware) -> dict[str, Any]:
+        changes: dict[str, Any] = {"disks": tuple(map(self._disk, hardware.disks))}
+        for part in ("kernel", "initrd"):
+            if found := self.image(getattr(hardware, part)):
+                changes[part] = found.id
+        return changes
+
+    def _disk(self, disk: Disk) -> Disk:
+        if disk.pool in self.stays and disk.kind != "cdrom":
+            return disk
+        image = self.image(disk.image)
+        if disk.kind == "cdrom":
+            changes = {"file": f"images/{image.file}", "pool": image.pool} if image else {}
+            return disk.model_copy(update={**changes, "image": image.id if image else None})
+        changes = {"pool": self.pool(disk.pool)}
+        if disk.kind == "disk":
+            machine = self._offer.machine
+            if not machine.snapshots:
+                changes["file"] = volumes.first_file(machine.id, disk.name)
+            elif disk.id not in {one.id for one in machine.disks}:
+                # Only a snapshot knows it, which keeps its layers as they were.
+                return disk.model_copy(update={**changes, "image": image.id if image else None})
+            if disk.id not in self._offer.stands_on and disk.id not in self._offer.above:
+                # It is copied whole, and stands on no image here.
+                image = None
+        return disk.model_copy(update={**changes, "image": image.id if image else None})

@@ -1,0 +1,261 @@
+"""Emptying a node of its machines, and having them back."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.hosts.neighbours import Neighbours
+from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.migration.timetable import Timetable, far_nodes
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.requests import DrainNode, MigrateVm
+from novacron.orchestration.scheduler.candidates import fleet as fleet_of
+from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
+from novacron.orchestration.tasks.queue import Running, Task
+from novacron.vm.description import Machine
+from novacron.vm.errors import VmConflictError, VmError
+
+if TYPE_CHECKING:
+    from novacron.placement.core import Fleet
+
+log = logging.getLogger("novacron.orchestration")
+
+SHUTDOWN: Final = "its host shuts down; this ends when the node starts again"
+"""The reason by which a node knows the cordon that is its own to end."""
+REUNION: Final = 60.0
+"""Seconds that a node waits for all others after its start, before it asks those that are there."""
+
+
+class Drains:
+    def __init__(
+        self, parts: Parts, own: OwnHost, neighbours: Neighbours, peers: Peers, fill_to: float
+    ) -> None:
+        self._own = own
+        self._inventory = parts.inventory
+        self._learner = parts.learner
+        self._power = parts.power
+        self._admission = parts.admission
+        self._migration = parts.migration
+        self._neighbours = neighbours
+        self._peers = peers
+        self._fill_to = fill_to
+        self._shuts_down = False
+        tasks = self._tasks = parts.tasks
+        tasks.handle("node.drain", self._drain, idle=True)
+        tasks.handle("node.undrain", self._undrain, idle=True)
+        peers.answer("vm.room", self._tell_room)
+        peers.answer("vm.return", self._give_back)
+
+    async def drain(self, wanted: DrainNode, caller: str) -> Task:
+        """Let no machine come any more, and move those that are here to other nodes."""
+        if wanted.to is not None:
+            await self._peers.find(wanted.to)
+        self._shuts_down |= wanted.for_shutdown
+        for task in self._tasks.list("active"):
+            if wanted.for_shutdown and task["kind"] in ("node.drain", "node.undrain"):
+                # A host that shuts down cannot be asked to try again later.
+                with contextlib.suppress(VmConflictError):
+                    await self._tasks.cancel(task["id"])
+            elif task["kind"] in ("node.drain", "node.undrain"):
+                raise VmConflictError(
+                    "this node is being drained or undrained already",
+                    why=f"by the task {task['id'][:8]}",
+                    remedy=f"wait for it, or end it: novacron task cancel {task['id'][:8]}",
+                )
+        if not wanted.for_shutdown:
+            await self._admission.cordon(wanted.reason or "it is drained")
+        elif self._machines(for_shutdown=True) and not self._admission.view([])["cordoned"]:
+            await self._admission.cordon(SHUTDOWN)
+        return await self._tasks.submit(
+            "node.drain", "", wanted.model_dump(), caller=caller, resumes=not wanted.for_shutdown
+        )
+
+    async def after_start(self) -> None:
+        """Undo a drain for a shutdown. An operator's cordon stays."""
+        if not self._was_shut_down():
+            return
+        with trio.move_on_after(REUNION):
+            while True:
+                others = await self._neighbours.look()
+                if others and all(one.state != "silent" for one in others):
+                    break
+                await trio.sleep(1)
+        try:
+            if self._was_shut_down():
+                await self.undrain("")
+        except NovaCronError as exc:
+            log.warning("machines that left for a shutdown stay where they are: %s", exc)
+
+    def _was_shut_down(self) -> bool:
+        return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN
+
+    async def undrain(self, caller: str) -> Task:
+        """Let machines come again, and have those back that :meth:`drain` moved away."""
+        for task in self._tasks.list("active"):
+            if task["kind"] == "node.drain":
+                with contextlib.suppress(VmConflictError):
+                    await self._tasks.cancel(task["id"])
+        await self._admission.uncordon()
+        return await self._tasks.submit("node.undrain", "", {}, caller=caller)
+
+    async def plan(self, wanted: DrainNode) -> JsonObject:
+        """Where each machine would go, without moving any."""
+        moves = []
+        times = Timetable(self._peers, self._migration)
+        others = await self._others(wanted.to)
+        for machine in self._machines(for_shutdown=wanted.for_shutdown):
+            node, why = await self._place(machine, others)
+            moves.append({"vm": machine.name, "node": node.name if node else None, "why": why})
+            moves[-1] |= await times.of(machine.id, node)
+        return {"moves": moves}
+
+    # --- Leaving -----------------------------------------------------------------------------------
+
+    async def _drain(self, running: Running) -> None:
+        arguments = running.task.arguments
+        machines = self._machines(for_shutdown=arguments.get("for_shutdown", False))
+        moved, stayed = [], {}
+        for number, machine in enumerate(machines):
+            running.progress(f"moving {machine.name}", number, len(machines), "machines")
+            node, why = await self._place(machine, await self._others(arguments["to"]))
+            if node is not None:
+                why = await self._move(machine, node, running.task.caller)
+            if why:
+                stayed[machine.name] = why
+            else:
+                moved.append(machine.name)
+        if stayed:
+            raise VmError(
+                f"{len(stayed)} of {len(machines)} virtual machines are still on this node",
+                why="; ".join(f"{name}: {why}" for name, why in stayed.items()),
+                remedy="mend that and drain again, or shut them down and delete or export them",
+            )
+        await running.commit(result={"moved": moved})
+
+    async def _move(self, machine: Machine, node: Node, caller: str) -> str:
+        """Why *machine* stayed here; empty where it is gone."""
+        try:
+            task = await self._migration.migrate(
+                MigrateVm(vm=machine.id, to=node.id), caller, drained=True
+            )
+            try:
+                done = await self._tasks.ended(task.id)
+            except trio.Cancelled:
+                with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
+                    await self._tasks.cancel(task.id)
+                raise
+        except NovaCronError as exc:
+            return str(exc)
+        if done.state == "done":
+            return ""
+        error = done.error or {}
+        return error.get("why") or error.get("what") or f"its move was {done.state}"
+
+    def _machines(self, *, for_shutdown: bool) -> list[Machine]:
+        """Those that run first: they are what others miss."""
+        return sorted(
+            (
+                one
+                for one in self._inventory.machines.values()
+                if one.move is None or one.move.state == "arrived"
+                if not for_shutdown
+                or (one.on_host_shutdown == "migrate" and one.id in self._power.guests)
+            ),
+            key=lambda one: (one.id not in self._power.guests, one.name.lower()),
+        )
+
+    async def _place(self, machine: Machine, fleet: Fleet) -> tuple[Node | None, str]:
+        """The best node that takes *machine*, which is there from now on, and what speaks against it; or why
+        none does."""
+        own = await self._own.status()
+        need = need_of(machine, own, runs=machine.id in self._power.guests)
+        if machine.id in self._power.guests:
+            need = need._replace(life=self._learner.life(machine))
+        decision = fleet.decide(need)
+        beside = ""
+        if not decision.candidates:
+            # For the time of the work on this host: `undrain` has it back.
+            decision = fleet.decide(need._replace(apart=False))
+            beside = "beside a machine that it is to be apart from: no other node will do"
+        refusals = []
+        ids = [one.host.id for one in decision.candidates]
+        far = await far_nodes(self._peers, ids, machine.memory_bytes)
+        for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
+            host = candidate.host
+            try:
+                await self._migration.plan(MigrateVm(vm=machine.id, to=host.id))
+            except NovaCronError as exc:
+                refusals.append(f"{host.name}: {exc}")
+                continue
+            fleet.put(need, fleet.index(host.id))
+            return Node(host.id, host.name), beside
+        names = {host.id: host.name for host in fleet.hosts}
+        refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
+        return None, "; ".join(refusals) or "there is no other node"
+
+    async def _others(self, to: str | None) -> Fleet:
+        """The hosts that machines may go to."""
+        only = await self._peers.find(to) if to else None
+        neighbours = await self._neighbours.look()
+        hosts = [
+            host_of_neighbour(one, takes_calls=False)
+            for one in neighbours
+            if only is None or one.node.id == only.id
+        ]
+        fleet = await fleet_of(hosts, self._fill_to)
+        await self._learner.foresee(fleet, {one.node.id: one.machines for one in neighbours})
+        return fleet
+
+    async def _tell_room(self, node: str, body: JsonObject) -> JsonObject:
+        view = self._admission.view(self._power.running())
+        free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
+        return {"cordoned": view["cordoned"], "free_bytes": free}
+
+    # --- Coming back -------------------------------------------------------------------------------
+
+    async def _undrain(self, running: Running) -> None:
+        """Each node sends back what it was given by this one's drain."""
+        stayed = []
+        for node in self._peers.all():
+            running.progress(f"asking {node.name} for machines of this node")
+            try:
+                answer = await self._peers.ask(node.id, "vm.return", {})
+                while answer["left"]:
+                    running.progress(f"{node.name} sends {', '.join(answer['left'][:5])}")
+                    await trio.sleep(1)
+                    answer = await self._peers.ask(node.id, "vm.return", {"look": True})
+                stayed += answer["stayed"]
+            except NovaCronError as exc:
+                stayed.append(f"{node.name}: {exc}")
+        await running.commit(result={"stayed": stayed})
+
+    async def _give_back(self, node: str, body: JsonObject) -> JsonObject:
+        """Send back what came from *node* when that was drained; with ``look``, say what is under way."""
+        left, stayed = [], []
+        for machine in list(self._inventory.machines.values()):
+            move = machine.move
+            if move is not None and (move.node, move.state) == (node, "leaving"):
+                left.append(machine.name)
+                continue
+            if move is None or not move.drained or (move.node, move.state) != (node, "arrived"):
+                continue
+            under_way = self._tasks.busy(machine.id) == "vm.migrate"
+            if not under_way and not body.get("look"):
+                try:
+                    await self._migration.migrate(MigrateVm(vm=machine.id, to=node), f"node:{node}")
+                    under_way = True
+                except NovaCronError as exc:
+                    stayed.append(f"{machine.name}: {exc}")
+                    continue
+            if under_way:
+                left.append(machine.name)
+            else:
+                stayed.append(f"{machine.name}: see `novacron task list` there")
+        return {"left": left, "stayed": stayed}

@@ -1,0 +1,131 @@
+"""The dry run of a migration: would it fit, and how long would it take."""
+
+from __future__ import annotations
+
+import math
+import os
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.dwcp.pba.allocation import Claim
+from novacron.dwcp.pba.flows import MOVE_WEIGHT
+from novacron.dwcp.pba.outlook import Band
+from novacron.orchestration.migration.files import check_files
+from novacron.orchestration.migration.forecast import (
+    Load,
+    duration,
+    forecast,
+    link_band,
+    packed_size,
+    written_rate,
+)
+from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.requests import MigrateVm
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.guest import Guest
+
+ALONE = 0.999
+"""Its part of a link on which a move is alone, but for rounding."""
+
+
+async def foresee(
+    peers: Peers,
+    hypervisor: Hypervisor,
+    wanted: MigrateVm,
+    node: Node,
+    offer: Offer,
+    guest: Guest | None,
+    *,
+    patient: bool,
+) -> JsonObject:
+    """*guest*: the machine's, where it would go on running. *patient*: as for :func:`link_band`."""
+    asked = {"try": True, "report": True}
+    answer = await peers.ask(node.id, "vm.offer", offer.to_wire() | asked)
+    load = await load_of(hypervisor, node, offer, answer, guest)
+    # A node that knows no checks has refused by now what does not fit.
+    checks = [_checked(one) for one in answer.get("checks", ())]
+    found: JsonObject = {
+        "vm": offer.machine.name,
+        "node": node.name,
+        "live": guest is not None,
+        "fits": all(one["fits"] for one in checks),
+        "checks": checks,
+        "memory_bytes": load.memory,
+        **_file_bytes(node, offer, answer),
+        "wire_bytes": load.size,
+        "link_predicted": False,
+        "promised": None,
+        "seconds_low": None,
+        "seconds_high": None,
+        "link_bytes_per_second": None,
+        "written_bytes_per_second": None,
+        "seconds": None,
+        "downtime_seconds": None,
+    }
+    if not checks or not found["fits"]:
+        return found
+    link, predicted = await link_band(peers, node.id, load.size, patient=patient)
+    claim = Claim(MOVE_WEIGHT, load.size, wanted.deadline_seconds, wanted.floor_bps)
+    part = peers.pba.part(node.id, claim, link) if peers.pba is not None else 1.0
+    rate = Band(*(part * one for one in link))
+    runs = guest is not None and (await guest.execute("query-status"))["running"]
+    written = await written_rate(guest) if guest is not None and runs else 0.0
+    backlog = peers.pba.backlog(node.id) if peers.pba is not None and part < ALONE else 0
+    behind = load._replace(files=load.files + backlog)
+    _, likely, high = duration(behind, rate, written=written, limit=wanted.limit_bps)
+    # At best, those beside it are done in a moment.
+    low = duration(load, link, written=written, limit=wanted.limit_bps)[0]
+    expected = forecast(
+        load.memory,
+        load.files,
+        min(rate.median, wanted.limit_bps or rate.median),
+        written,
+        wanted.max_downtime if runs else 0.0,
+    )
+    in_time = claim.seconds is None or (high is not None and high <= claim.seconds)
+    return found | {
+        "link_bytes_per_second": link.median,
+        "link_predicted": predicted,
+        "written_bytes_per_second": written,
+        "seconds": likely,
+        "seconds_low": low,
+        "seconds_high": high,
+        "downtime_seconds": expected.downtime_seconds,
+        "promised": in_time and math.ceil(rate.low) >= claim.floor if claim.promised else None,
+    }
+
+
+def _checked(said: JsonObject) -> JsonObject:
+    error = said["error"] or {}
+    return {
+        "part": said["part"],
+        "text": said["text"],
+        "fits": not error,
+        **{name: error.get(name, "") for name in ("what", "why", "remedy")},
+    }
+
+
+async def load_of(
+    hypervisor: Hypervisor, node: Node, offer: Offer, answer: JsonObject, guest: Guest | None
+) -> Load:
+    """The bytes to send to *node*, given its *answer* to the offer."""
+    files = sum(_file_bytes(node, offer, answer).values())
+    if guest is None:
+        return Load(files, 0, 0)
+    memory = await hypervisor.memory(guest.id)
+    try:
+        # What the guest has touched so far: the rest is sent as nothing.
+        used = os.fstat(memory).st_blocks * 512
+        return Load(files, used, min(used, await trio.to_thread.run_sync(packed_size, memory)))
+    finally:
+        os.close(memory)
+
+
+def _file_bytes(node: Node, offer: Offer, answer: JsonObject) -> dict[str, int]:
+    return {
+        "disk_bytes": answer.get("disk_bytes", 0),
+        "snapshot_bytes": sum(file.size_bytes for file in check_files(offer, answer, node.name)),
+        "image_bytes": sum(one.file_bytes for one in offer.images if one.id in answer["missing"]),
+    }

@@ -1,0 +1,148 @@
+"""Whether a machine of another node could be here, part by part."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.machines.admission import Admission, check_ports
+from novacron.orchestration.machines.inventory import Inventory
+from novacron.orchestration.machines.power import Power
+from novacron.orchestration.machines.provisioner import Provisioner
+from novacron.orchestration.migration.adaptation import Adaptation
+from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.peers import told
+from novacron.record import Record
+from novacron.text import readable
+from novacron.vm.description import Machine
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import command_line
+from novacron.vm.qemu.command_line import CPU_MODEL
+from novacron.vm.qemu.features import check_features, features_lacking_here
+from novacron.vm.storage.pools import Pools
+
+
+class Check(Record):
+    part: str
+    """node, processor, memory, disks or network."""
+    text: str
+    """Describes this host's side of the check."""
+    error: NovaCronError | None
+
+    def to_wire(self) -> JsonObject:
+        return {
+            "part": self.part,
+            "text": self.text,
+            "error": told(self.error) if self.error else None,
+        }
+
+
+class Preflight:
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        hypervisor: Hypervisor,
+        power: Power,
+        admission: Admission,
+        provisioner: Provisioner,
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._hypervisor = hypervisor
+        self._power = power
+        self._admission = admission
+        self._provisioner = provisioner
+
+    async def look(self, offer: Offer, adaptation: Adaptation) -> list[Check]:
+        """Every part, whatever is wrong with the others."""
+        machine = adaptation.machine()
+        parts: dict[str, Callable[[Offer, Adaptation, Machine], Awaitable[str]]] = {
+            "node": self._node,
+            "processor": self._processor,
+            "memory": self._memory,
+            "disks": self._disks,
+            "network": self._network,
+        }
+        found = []
+        for part, look in parts.items():
+            try:
+                found.append(Check(part, await look(offer, adaptation, machine), None))
+            except NovaCronError as exc:
+                found.append(Check(part, "", exc))
+        return found
+
+    async def _node(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+        self._admission.check_cordon(machine.name)
+        if machine.id in self._inventory.machines:
+            raise VmConflictError(f"{machine.name} is on this node already")
+        self._inventory.check_name(machine.name)
+        await self._provisioner.check(machine)
+        return "it takes machines, and has none of this name"
+
+    async def _processor(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+        model = machine.cpu_model or CPU_MODEL
+        if not offer.runs_there:
+            return f"{model}, and it is not to run there now"
+        facts = await self._hypervisor.facts()
+        accelerator = facts.accelerator.name
+        if offer.running and accelerator != offer.accelerator:
+            raise VmUnavailableError(
+                f"{machine.name} cannot go on here while it runs",
+                why=f"it runs on {offer.accelerator}, and machines here on {accelerator}: "
+                f"{facts.accelerator.why}",
+                remedy="move it with --offline",
+            )
+        lacking = await features_lacking_here(machine, facts.qemu, accelerator)
+        if offer.running and lacking is not None:
+            check_features(machine.name, lacking - offer.lacking)
+        return f"{model} on {accelerator}, QEMU {facts.qemu.text}"
+
+    async def _memory(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+        self._admission.check_size(machine)
+        wanted = readable(machine.memory_bytes)
+        if not offer.runs_there:
+            return f"{wanted}, and it is not to run there now"
+        running = self._power.running()
+        self._admission.check_room(machine, running)
+        if offer.running:
+            facts = await self._hypervisor.facts()
+            size = command_line.memory_bytes(machine, facts.accelerator.name, facts.qemu.version)
+            if size != offer.memory_bytes:
+                raise VmUnavailableError(
+                    f"{machine.name} cannot go on here while it runs",
+                    why=f"QEMU {facts.qemu.text} here would give it another memory than it has",
+                    remedy="move it with --offline, or have one version of QEMU on both nodes",
+                )
+        view = self._admission.view(running)
+        free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
+        cpus = view["cpus_limit"] - view["cpus_committed"]
+        return f"{wanted} of {readable(free)}, {machine.cpus} of {cpus} processors"
+
+    async def _disks(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+        kept = [(adaptation.pool(file.pool), file.size_bytes) for file in adaptation.files()]
+        sizes = adaptation.disk_bytes()
+        found = []
+        for name in sorted({disk.pool for disk in machine.disks} | {machine.pool}):
+            if name in adaptation.stays:
+                found.append(f"those in the pool {name} stay where they are")
+                continue
+            size = sum(sizes.get(one.id, 0) for one in machine.disks if one.pool == name)
+            size += sum(size for pool, size in kept if pool == name)
+            pool = self._pools.get(name)
+            await self._pools.require(pool, size, machine.name)
+            free = (await self._pools.space(pool)).free_bytes
+            found.append(f"{readable(size)} of {readable(free)} in the pool {name}")
+        return ", ".join(found)
+
+    async def _network(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+        ports = [port for nic in machine.nics for port in nic.publish]
+        named = ", ".join(f"{port.host_address}:{port.host_port}" for port in ports)
+        if not ports:
+            return "no ports of the host"
+        if not offer.runs_there:
+            return f"{named}, and it is not to run there now"
+        await check_ports(machine, self._power.running())
+        return f"{named}: free"

@@ -1,1 +1,0 @@
-"""Which host each machine runs on: what is decided for the whole cluster, from any of its nodes."""

@@ -1,0 +1,329 @@
+"""The replicas that this node holds of other nodes' machines. Each shows all disks as they were in one moment:
+a round counts from the one change of its record on, and not at all before."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import re
+import secrets
+import zlib
+from base64 import b64decode
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import Put, Remove
+from novacron.durable import write_durably
+from novacron.errors import NovaCronError
+from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.replication import blocks, files
+from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
+from novacron.vm.description import NAME_PATTERN, Disk, Image, Machine, Stored
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
+from novacron.vm.live.point_in_time import written
+from novacron.vm.storage import nbd, volumes
+from novacron.vm.storage.images import image_file
+from novacron.vm.storage.pools import LOCAL, publish
+
+log = logging.getLogger("novacron.replication")
+
+KIND: Final = "replica"
+BEGIN, FIND, DROP = "replica.begin", "replica.find", "replica.drop"
+
+
+class Round(Stored):
+    """The contents of a replica, apart from its disks."""
+
+    moment: str
+    """Names what the disks held."""
+    at: float
+    """Seconds since the epoch, by the clock of the machine's node."""
+    node_name: str
+    machine: Machine
+    images: tuple[Image, ...] = ()
+    """Kernel, initrd and medium. Disks come with all that they show of theirs."""
+    variables: str = ""
+    """The UEFI variables: deflated, in base64."""
+
+
+class _Replica(Stored):
+    id: str
+    owner: str
+    """Id of the node that began a round last, which alone may have it removed."""
+    round: Round | None = None
+    """The last whole one, with the pools of this node."""
+    folded: bool = True
+
+
+class ReplicaStore:
+    def __init__(self, parts: Parts, peers: Peers, fetcher: ImageFetcher) -> None:
+        self._parts = parts
+        self._pools = parts.pools
+        self._peers = peers
+        self._fetcher = fetcher
+        self._replicas: dict[str, _Replica] = {}
+        self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._coming: dict[str, tuple[str, trio.CancelScope]] = {}
+        """The service of the round that is expected or under way, and what cuts it."""
+        self._failures: dict[str, str] = {}
+
+    async def open(self) -> None:
+        """Raises DatabaseError."""
+        for body in await self._parts.records.load(KIND):
+            replica = _Replica.model_validate_json(body)
+            self._replicas[replica.id] = replica
+        self._parts.inventory.other_users = self._users
+        self._peers.answer(BEGIN, self._begin)
+        self._peers.answer(FIND, self._find)
+        self._peers.answer(DROP, self._drop)
+
+    def rounds(self) -> list[Round]:
+        """The last whole one of each replica."""
+        return [one.round for one in self._replicas.values() if one.round is not None]
+
+    def _users(self, image: Image) -> list[str]:
+        return [
+            f"the replica of {one.machine.name}"
+            for one in self.rounds()
+            if any(needed.sha256 == image.sha256 for needed in one.images)
+        ]
+
+    # --- What the machine's node asks for ----------------------------------------------------------
+
+    async def _begin(self, node: str, body: JsonObject) -> JsonObject:
+        """Where to send a round, and which disks are here as of which moment."""
+        round = self._read(body)
+        id, disks = round.machine.id, written(round.machine)
+        for disk in disks:
+            await self._check_room(disk)
+        async with self._turn(id):
+            if id in self._parts.inventory.machines:
+                raise VmConflictError(
+                    f"this node takes no replica of {round.machine.name}",
+                    why="it has the machine itself",
+                    remedy="`novacron vm list` shows where it is",
+                )
+            self._failures.pop(id, None)
+            last = await self._folded(id)
+            await self._keep(_Replica(id=id, owner=node, round=last))
+            known = [disk.id for disk in disks if last and await self._has(last, disk)]
+            service, scope = f"vm.replica.{secrets.token_hex(16)}", trio.CancelScope()
+            self._coming[id] = service, scope
+            self._peers.serve_streams(service, partial(self._serve, node, round, known, scope))
+        return {"service": service, "moment": last.moment if last else "", "known": known}
+
+    async def _find(self, node: str, body: JsonObject) -> JsonObject:
+        """Whether anything of the machine is here, and why its last round failed."""
+        id = str(body["id"])
+        return {"held": id in self._replicas, "why": self._failures.get(id, "")}
+
+    async def _drop(self, node: str, body: JsonObject) -> JsonObject:
+        replica = self._replicas.get(str(body["id"]))
+        if replica is not None and replica.owner == node:
+            await self.remove(replica.id)
+        return {}
+
+    def _read(self, body: JsonObject) -> Round:
+        """With the pools of this node. Raises VmInvalidError."""
+        try:
+            round = Round.model_validate(body)
+            machine = round.machine
+            for name in (machine.id, *(n for disk in machine.disks for n in (disk.id, disk.name))):
+                if not re.fullmatch(NAME_PATTERN, name.rstrip("-")):
+                    raise ValueError(f"{name!r} is no name for a file")
+        except ValueError as exc:
+            raise VmInvalidError(
+                "this node takes no replica",
+                why=f"the other one says what means nothing here: {exc}",
+                remedy="run the same release on both",
+            ) from exc
+        own = {pool.name: pool.name for pool in self._pools.all() if not pool.shared}
+        disks = [one.model_copy(update={"pool": own.get(one.pool, LOCAL)}) for one in machine.disks]
+        here = {"pool": own.get(machine.pool, LOCAL), "disks": tuple(disks)}
+        return round.model_copy(update={"machine": machine.model_copy(update=here)})
+
+    async def _has(self, last: Round, disk: Disk) -> bool:
+        """Whether a round can build on what is here of *disk*."""
+        path = self._pools.get(disk.pool).place(files.whole_file(last.machine.id, disk))
+        return await trio.Path(path).exists() and any(
+            one.id == disk.id and one.size_bytes <= disk.size_bytes for one in last.machine.disks
+        )
+
+    async def _check_room(self, disk: Disk) -> None:
+        await self._pools.require(self._pools.get(disk.pool), blocks.STRETCH, "a replica")
+
+    # --- A round -----------------------------------------------------------------------------------
+
+    async def _serve(
+        self,
+        node: str,
+        round: Round,
+        known: list[str],
+        scope: trio.CancelScope,
+        stream: trio.abc.Stream,
+    ) -> None:
+        id = round.machine.id
+        try:
+            # Outside of what cuts a round: one that outlasts the sender's patience is there for the next.
+            for image in round.images:
+                held = HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
+                source = Source(Node(node, round.node_name), held)
+                await self._fetcher.fetch(source, f"node:{node}")
+            async with self._turns[id]:
+                if scope.cancel_called:
+                    return
+                with scope:
+                    await self._receive(round, known, stream)
+                if scope.cancelled_caught:
+                    return
+                self._cut(id)
+                await self._keep(_Replica(id=id, owner=node, round=round, folded=False))
+                with contextlib.suppress(trio.BrokenResourceError):
+                    await blocks.confirm(stream)
+                await self._folded(id)
+        except blocks.FAILURES as exc:
+            if not isinstance(exc, trio.BrokenResourceError):
+                self._failures[id] = blocks.reason(exc)
+            log.info("a round broke off: %s", blocks.reason(exc), extra={"vm": round.machine.name})
+
+    async def _receive(self, round: Round, known: list[str], stream: trio.abc.Stream) -> None:
+        id, disks = round.machine.id, written(round.machine)
+        async with contextlib.AsyncExitStack() as stack:
+            exports = []
+            for disk in disks:
+                path = await files.begin(self._pools, id, disk, anew=disk.id not in known)
+                opened = nbd.opened(
+                    str(path), "--discard=unmap", "--cache=writeback", what=files.WHAT
+                )
+                exports.append(await stack.enter_async_context(opened))
+            await blocks.receive(stream, exports, lambda number: self._check_room(disks[number]))
+
+    def _cut(self, id: str) -> None:
+        if id in self._coming:
+            service, scope = self._coming.pop(id)
+            self._peers.stop_streams(service)
+            scope.cancel()
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, id: str) -> AsyncIterator[None]:
+        """Have a replica for oneself: a round that is not whole yet never will be."""
+        self._cut(id)
+        async with self._turns[id]:
+            self._cut(id)
+            try:
+                yield
+            except OSError as exc:
+                raise VmUnavailableError(
+                    "cannot use the files of a replica", why=str(exc), remedy="look at their pool"
+                ) from exc
+
+    async def _folded(self, id: str) -> Round | None:
+        """The last whole round, once the replica's files show it."""
+        replica = self._replicas.get(id)
+        if replica is None or replica.round is None:
+            return None
+        if not replica.folded:
+            await files.fold(self._pools, id, written(replica.round.machine))
+            await self._keep(replica.model_copy(update={"folded": True}))
+        return replica.round
+
+    async def _keep(self, replica: _Replica) -> None:
+        if self._replicas.get(replica.id) != replica:
+            with trio.CancelScope(shield=True):
+                put = Put(KIND, replica.id, None, replica.model_dump_json())
+                await self._parts.records.apply(put)
+            self._replicas[replica.id] = replica
+
+    async def remove(self, id: str) -> None:
+        """Harmless where there is none."""
+        if id not in self._replicas:
+            return
+        async with self._turn(id):
+            if replica := self._replicas.get(id):
+                await self._keep(_Replica(id=id, owner=replica.owner))
+                await files.remove(self._pools, id)
+                await self._parts.records.apply(Remove(KIND, id))
+                del self._replicas[id]
+                self._failures.pop(id, None)
+
+    # --- Going on from one -------------------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
+    async def held(self, machine: Machine) -> AsyncIterator[tuple[Machine, Round]]:
+        """*machine* as it would be here with the disks of its replica, which no round changes meanwhile.
+
+        Raises VmError: there is none.
+        """
+        async with self._turn(machine.id):
+            round = await self._folded(machine.id)
+            if round is None:
+                raise VmUnavailableError(
+                    f"{machine.name} cannot run here",
+                    why="this node has no replica of it",
+                    remedy="have its own node back",
+                )
+            machine = self._fitted(machine, round)
+            for disk in written(machine):
+                # A promotion that was cut off has moved some.
+                moved = not await self._has(round, disk)
+                file = disk.file if moved else files.whole_file(machine.id, disk)
+                await volumes.chain(self._pools.get(disk.pool), file, "read a replica")
+            yield machine, round
+
+    @contextlib.asynccontextmanager
+    async def promoted(self, machine: Machine) -> AsyncIterator[tuple[Machine, Round]]:
+        """The same with the replica's files as its own, for the block to put it on record."""
+        async with self.held(machine) as (machine, round):
+            await self.make_small_files(machine, round)
+            for disk in written(machine):
+                pool = self._pools.get(disk.pool)
+                path = pool.place(files.whole_file(machine.id, disk))
+                if await self._has(round, disk):
+                    await trio.to_thread.run_sync(
+                        partial(publish, pool, path, disk.file, written=True, replace=True)
+                    )
+            yield machine, round
+        # What is left is removed once the machine has its next replica.
+        with contextlib.suppress(NovaCronError):
+            await self.remove(machine.id)
+
+    async def make_small_files(self, machine: Machine, round: Round) -> None:
+        """Its directory, its seed, and the variables of its firmware."""
+        seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
+        await self._parts.provisioner.make_files(machine.model_copy(update={"disks": seeds}))
+        if round.variables:
+            path = self._pools.get(machine.pool).place(volumes.variables_file(machine.id))
+            content = zlib.decompress(b64decode(round.variables))
+            await trio.to_thread.run_sync(partial(write_durably, path, content, mode=0o660))
+
+    def _fitted(self, machine: Machine, round: Round) -> Machine:
+        then = round.machine
+        images = {one.id: self._parts.inventory.image(one.sha256) for one in round.images}
+        disks = []
+        for disk in then.disks:
+            here: dict[str, Any]
+            if disk.kind == "cdrom":
+                image = images[disk.image or ""]
+                here = {"file": image_file(image), "pool": image.pool, "image": image.id}
+            elif disk.kind == "seed":
+                here = {"file": f"{volumes.directory_of(machine.id)}/seed.iso"}
+            else:
+                here = {"file": volumes.first_file(machine.id, disk.name), "image": None}
+            disks.append(disk.model_copy(update=here))
+        return machine.model_copy(
+            update={
+                "pool": then.pool,
+                "disks": tuple(disks),
+                "kernel": then.kernel and images[then.kernel].id,
+                "initrd": then.initrd and images[then.initrd].id,
+                "snapshots": (),
+                "current": None,
+            }
+        )

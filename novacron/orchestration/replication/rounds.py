@@ -1,0 +1,91 @@
+"""One round, as the machine's node makes it."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import time
+import zlib
+from base64 import b64encode
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.replication.blocks import Sender
+from novacron.orchestration.replication.replica_store import BEGIN, FIND, Round
+from novacron.vm.description import Machine
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.live import point_in_time
+from novacron.vm.live.point_in_time import View, fingerprint, written
+from novacron.vm.storage import volumes
+
+SOON: Final = 5.0
+"""Seconds for an answer that takes no work."""
+
+
+async def send_round(
+    parts: Parts, peers: Peers, own: Node, holder: str, machine: Machine
+) -> tuple[float, int]:
+    """Bring the replica on the node *holder* up to date. Returns as of when, and the bytes that it took.
+    :func:`novacron.vm.live.point_in_time.release` has to follow.
+
+    Raises one of :data:`novacron.orchestration.replication.blocks.FAILURES`.
+    """
+    pools, guest = parts.pools, parts.power.guests.get(machine.id)
+    if guest is not None:
+        await guest.reached(SOON)
+    moment = secrets.token_hex(16) if guest else await fingerprint(pools, machine)
+    round = await _describe(parts, own, machine, moment)
+    said = await peers.ask(holder, BEGIN, round.model_dump(mode="json"))
+    earlier, known = said["moment"], said["known"]
+    reading: contextlib.AbstractAsyncContextManager[Sequence[View]]
+    if guest is not None:
+        reading = point_in_time.of_running(
+            pools, parts.hypervisor, machine, guest, moment, earlier, known
+        )
+    elif earlier == moment and len(known) == len(written(machine)):
+        reading = contextlib.nullcontext(())
+    else:
+        reading = point_in_time.of_stopped(pools, machine)
+    try:
+        async with await peers.open_stream(holder, said["service"]) as stream, reading as views:
+            sender = Sender(stream)
+            for number, view in enumerate(views):
+                await sender.send(number, view)
+            if guest is None and moment != await fingerprint(pools, machine):
+                raise VmConflictError(
+                    f"{machine.name} was started while its disks were read",
+                    remedy="wait for the next round",
+                )
+            # If another node has the machine by now, this copy is stale and must not replace a newer one.
+            parts.power.deadline(machine.id, machine.name)
+            await sender.end()
+    except trio.BrokenResourceError as exc:
+        why = ""
+        with contextlib.suppress(NovaCronError):
+            why = (await peers.ask(holder, FIND, {"id": machine.id}, within=SOON))["why"]
+        raise VmUnavailableError(
+            "the round broke off", why=why or str(exc), remedy="wait for the next round"
+        ) from exc
+    return round.at, sender.sent_bytes
+
+
+async def _describe(parts: Parts, own: Node, machine: Machine, moment: str) -> Round:
+    needed = {machine.kernel, machine.initrd}
+    needed |= {disk.image for disk in machine.disks if disk.kind == "cdrom"}
+    variables = b""
+    if machine.firmware == "uefi":
+        path = parts.pools.get(machine.pool).place(volumes.variables_file(machine.id))
+        variables = await trio.to_thread.run_sync(lambda: zlib.compress(path.read_bytes()))
+    return Round(
+        moment=moment,
+        at=time.time(),
+        node_name=own.name,
+        machine=machine.model_copy(update={"snapshots": ()}),
+        images=tuple(one for one in parts.inventory.images.values() if one.id in needed),
+        variables=b64encode(variables).decode(),
+    )

@@ -1,0 +1,1 @@
+"""Carries out the decisions of :mod:`novacron.placement`: places new machines, rebalances running ones."""

@@ -1,0 +1,299 @@
+"""Where a new machine is made, and where one that is there would run best."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.machines.lifetimes import Life
+from novacron.orchestration.machines.service import Machines
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.requests import CreateVm, OfVm
+from novacron.orchestration.scheduler.candidates import (
+    common_model,
+    fleet,
+    host_of,
+    host_of_neighbour,
+    need_of,
+    shown,
+)
+from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
+from novacron.orchestration.tasks.queue import Running, Task
+from novacron.orchestration.tasks.record import check_done
+from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
+from novacron.placement.processors import features
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmNotFoundError,
+    VmUnresponsiveError,
+)
+
+if TYPE_CHECKING:
+    from novacron.placement.core import Decision
+    from novacron.security import Principal
+
+log = logging.getLogger("novacron.orchestration")
+
+TRIES: Final = 5
+"""Hosts that are asked to take a machine, one after the other. What is known of them is a moment old."""
+EVERYWHERE: Final = "0.0.0.0"
+
+
+class Scheduler:
+    def __init__(
+        self,
+        parts: Parts,
+        own: OwnHost,
+        neighbours: Neighbours,
+        forwarder: Forwarder,
+        peers: Peers,
+        fill_to: float,
+    ) -> None:
+        self._machines: Machines = parts.machines
+        self._inventory = parts.inventory
+        self._learner = parts.learner
+        self._power = parts.power
+        self._tasks = parts.tasks
+        self._own = own
+        self._neighbours = neighbours
+        self._forwarder = forwarder
+        self._peers = peers
+        self._fill_to = fill_to
+        self.fetcher = ImageFetcher(
+            parts.inventory, parts.pools, parts.images, parts.tasks, neighbours, peers
+        )
+        parts.tasks.handle("vm.fetch", self._fetch, idle=True)
+
+    # --- Making one ------------------------------------------------------------------------------
+
+    async def create(
+        self, wanted: CreateVm, caller: str, principal: Principal, *, here: bool
+    ) -> JsonObject:
+        """Make a machine on the best node, or *here*. Returns the task that does it, maybe on another node.
+
+        Raises NovaCronError: no node can take it, and nothing was made.
+        """
+        if here:
+            if wanted.cpu_model is None and self._peers.all():
+                others = [one.host for one in await self._neighbours.look()]
+                model = common_model([await self._own.status(), *others])
+                wanted = wanted.model_copy(update={"cpu_model": model})
+            return await self._create_here(wanted, caller)
+        if not self._peers.all():
+            return await self._create_here(self._named(wanted, ()), caller)
+        wanted, decision = await self._decide(wanted)
+        self._log(wanted.name, decision)
+        refusal: NovaCronError | None = None
+        for candidate in decision.candidates[:TRIES]:
+            node = Node(candidate.host.id, candidate.host.name)
+            try:
+                if node.id == self._neighbours.own.id:
+                    return await self._create_here(wanted, caller)
+                return await self._forwarder.ask(node, "vm.create", wanted, principal)
+            except VmUnresponsiveError:
+                # It may be made there all the same.
+                raise
+            except NovaCronError as exc:
+                refusal = refusal or exc
+        raise refusal or self._nowhere(wanted.name, decision)
+
+    async def plan_new(self, wanted: CreateVm, *, here: bool = False) -> JsonObject:
+        """Where :meth:`create` would make it."""
+        _, decision = await self._decide(wanted, here=here)
+        return shown(wanted.name, decision, self._names())
+
+    async def _decide(self, wanted: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
+        """The request as every node understands it, and who can take it."""
+        neighbours = await self._neighbours.look()
+        own = await self._own.status()
+        wanted = self._named(wanted, neighbours)
+        images = self.fetcher.needed(wanted)
+        hosts = [
+            host_of(own, self._machines.list()),
+            *map(host_of_neighbour, neighbours),
+        ]
+        changes: JsonObject = {field: image.sha256 for field, image in images.items()}
+        if wanted.cpu_model is None:
+            changes["cpu_model"] = common_model([own, *(one.host for one in neighbours)])
+        wanted = wanted.model_copy(update=changes)
+        need = Need(
+            wanted.name,
+            {
+                CPUS: wanted.cpus * wanted.start,
+                MEMORY: wanted.memory_bytes * wanted.start,
+                NETWORK: wanted.network_bps * wanted.start,
+                # Disks are thin: a pool must be there and have some room.
+                disk(wanted.pool): 0,
+            },
+            Demands(
+                on=self._neighbours.own.id if here else self._bound(wanted, neighbours),
+                features=features(wanted.cpu_model or ""),
+                labels=frozenset(wanted.where.items()),
+            ),
+            near=frozenset(wanted.near),
+            away=frozenset(wanted.away_from),
+            data={image.sha256: image.file_bytes for image in images.values()},
+        )
+        decided = await fleet(hosts, self._fill_to)
+        if wanted.start:
+            listed = {
+                own.id: self._machines.list(),
+                **{one.node.id: one.machines for one in neighbours},
+            }
+            life = Life(wanted.name, wanted.cpus, wanted.memory_bytes, time.time())
+            lives = await self._learner.foresee(decided, listed, [life])
+            need = need._replace(life=lives.get(wanted.name))
+        return wanted, decided.decide(need)
+
+    def _named(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
+        """The request with the names of other machines as these spell them.
+
+        Raises:
+          VmConflictError: some node has a machine of that name.
+          VmNotFoundError: none has one that it is to be near to or away from.
+        """
+        self._inventory.check_name(wanted.name)
+        names = {one.name.lower(): one.name for one in self._inventory.machines.values()}
+        for one in neighbours:
+            theirs = {vm["name"].lower(): vm["name"] for vm in one.machines}
+            if wanted.name.lower() in theirs:
+                raise VmConflictError(
+                    f"there is a virtual machine {wanted.name} already",
+                    why=f"{one.node.name} has it",
+                    remedy="choose another name, or a node with --on to have two of that name",
+                )
+            names |= theirs
+        found = {}
+        for field in ("near", "away_from"):
+            given = getattr(wanted, field)
+            if unknown := [name for name in given if name.lower() not in names]:
+                raise VmNotFoundError(
+                    f"cannot place {wanted.name}",
+                    why=f"there is no virtual machine {unknown[0]}",
+                    remedy="`novacron vm list` shows what there is",
+                )
+            if given:
+                found[field] = tuple(names[name.lower()] for name in given)
+        return wanted.model_copy(update=found) if found else wanted
+
+    def _bound(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> str:
+        """Id of the only node that will do; empty: any may."""
+        if any(port.host_address != EVERYWHERE for port in wanted.publish):
+            # An address is that of one host, and 127.0.0.1 is that of who asks.
+            return self._neighbours.own.id
+        for name in wanted.after:
+            # Machines wait for others of the same node alone.
+            for one in neighbours:
+                if any(vm["name"].lower() == name.lower() for vm in one.machines):
+                    return one.node.id
+            return self._neighbours.own.id
+        return ""
+
+    def _nowhere(self, name: str, decision: Decision) -> NovaCronError:
+        names = self._names()
+        return VmCapacityError(
+            f"no node can take {name}",
+            why="; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items()),
+            remedy="ask for less, or change what stands against one of them",
+        )
+
+    def _log(self, name: str, decision: Decision) -> None:
+        """Log why the machine was placed there."""
+        names = self._names()
+        log.info(
+            "%s: best first %s, decided by %s; excluded %s",
+            name,
+            ", ".join(f"{one.host.name} ({one.share:.0%} full)" for one in decision.candidates)
+            or "none",
+            decision.decided_by,
+            "; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items())
+            or "none",
+        )
+
+    def _names(self) -> dict[str, str]:
+        """The names of the nodes, by id."""
+        return {node.id: node.name for node in (self._neighbours.own, *self._peers.all())}
+
+    # --- Making one here, with images from elsewhere ---------------------------------------------
+
+    async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
+        missing = await self.fetcher.missing(wanted)
+        if not missing:
+            task = await self._machines.create(wanted, caller)
+            return {"task": self._tasks.view(task.id)}
+        self._machines.check_new(wanted.name)
+        # Its name may be another one here.
+        hashes = {field: source.image.sha256 for field, source in missing.items()}
+        wanted = wanted.model_copy(update=hashes)
+        arguments = {
+            "wanted": wanted.model_dump(mode="json", exclude_unset=True),
+            "sources": [
+                [source.node._asdict(), source.image._asdict()] for source in missing.values()
+            ],
+        }
+        task = await self._tasks.submit("vm.fetch", wanted.name, arguments, caller=caller)
+        return {"task": self._tasks.view(task.id)}
+
+    async def _fetch(self, running: Running) -> None:
+        """Get the images, then make the machine."""
+        arguments = running.task.arguments
+        for node, image in arguments["sources"]:
+            source = Source(Node(**node), HeldImage(**image))
+            await self.fetcher.fetch(source, running.task.caller, running.progress)
+        running.progress("making the machine")
+        wanted = CreateVm.model_validate(arguments["wanted"])
+        task = await self._machines.create(wanted, running.task.caller)
+        done = await self._seen_through(task)
+        await running.commit(result=done.result)
+
+    async def _seen_through(self, task: Task) -> Task:
+        """Raises VmError: it failed. Who cancels what waits for it cancels it as well."""
+        try:
+            done = await self._tasks.ended(task.id)
+        except trio.Cancelled:
+            with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
+                await self._tasks.cancel(task.id)
+            raise
+        check_done(done)
+        return done
+
+    # --- One that is there -----------------------------------------------------------------------
+
+    async def plan(self, wanted: OfVm) -> JsonObject:
+        """Where a machine of this node would run best, this one included."""
+        machine = self._inventory.machine(wanted.vm)
+        runs = machine.id in self._power.guests
+        neighbours = await self._neighbours.look()
+        own = await self._own.status()
+        hosts = [
+            host_of(own, [vm for vm in self._machines.list() if vm["id"] != machine.id]),
+            *(host_of_neighbour(one, takes_calls=False) for one in neighbours),
+        ]
+        need = need_of(machine, own, runs=runs)
+        if runs:
+            hosts[0] = _without(hosts[0], need)
+        decided = await fleet(hosts, self._fill_to)
+        return shown(machine.name, decided.decide(need), self._names())
+
+
+def _without(host: Host, need: Need) -> Host:
+    """*host* as if the machine did not run there."""
+    free = {name: amount + need.amounts.get(name, 0) for name, amount in host.free.items()}
+    return host._replace(
+        free=free,
+        used_cpus=host.used_cpus - need.amounts[CPUS],
+        used_memory=host.used_memory - need.amounts[MEMORY],
+    )

@@ -1,0 +1,477 @@
+"""A durable queue of what takes longer than a call, or must not be left half done.
+
+A task is run at least once. Before a step has an effect that outlives the process, it notes how to
+undo it; the notes are dropped in the same change that keeps the task's result. So a task that failed,
+was cancelled or was cut off by a crash leaves nothing behind, and can be tried again from its start.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import trio
+
+from novacron import spans
+from novacron.component import JsonObject
+from novacron.config.schema import OrchestrationSettings
+from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.errors import DatabaseError, NovaCronError
+from novacron.orchestration.events import Events
+from novacron.orchestration.references import find
+from novacron.orchestration.tasks.progress import Pace, Progress, Speed
+from novacron.orchestration.tasks.record import Task, Undo
+from novacron.orchestration.tasks.trace import TaskTrace
+from novacron.vm.errors import VmConflictError
+
+__all__ = ["ENDED", "Running", "Task", "Tasks"]
+
+log = logging.getLogger("novacron.tasks")
+
+ENDED = frozenset({"done", "failed", "cancelled"})
+PROGRESS_INTERVAL = 0.2
+"""Seconds between two versions of a task that only got further."""
+RETRY_DELAY = 2.0
+"""Seconds before the second attempt; doubled each time."""
+
+
+class Running:
+    """One attempt, as its handler sees it."""
+
+    def __init__(self, tasks: Tasks, entry: _Entry) -> None:
+        self._tasks = tasks
+        self._entry = entry
+
+    @property
+    def task(self) -> Task:
+        return self._entry.task
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether somebody asked for its end, as opposed to the node's."""
+        return bool(self._entry.wanted)
+
+    def progress(
+        self,
+        text: str = "",
+        done: int = 0,
+        total: int = 0,
+        unit: str = "",
+        speed: Speed | None = None,
+    ) -> None:
+        """Show how far it is. Cheap: call it as often as you like. *speed*: where the caller knows it better
+        than its steps tell."""
+        if speed is None:
+            speed = self._entry.pace.look(trio.current_time(), text, done, total)
+        self._tasks._advance(self._entry, Progress(done, total, unit, text, *speed))
+
+    async def undo_with(self, kind: str, *changes: Change, **arguments: Any) -> None:
+        """Note durably how to take back an effect that is about to be made, and make *changes* to the
+        host's records with it."""
+        undo = (*self.task.undo, Undo(kind=kind, arguments=arguments))
+        await self._tasks._keep(self._entry, self.task.model_copy(update={"undo": undo}), changes)
+
+    async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
+        """Make *changes* to the host's records and end the task, in one. What it noted to undo stays."""
+        await self._tasks._finish(self._entry, "done", changes, result=result or {})
+
+
+Handler = Callable[[Running], Awaitable[None]]
+UndoHandler = Callable[..., Awaitable[None]]
+
+
+class _Entry:
+    """A task with what is not kept."""
+
+    __slots__ = (
+        "changed",
+        "pace",
+        "progress",
+        "scope",
+        "shown",
+        "task",
+        "trace",
+        "version",
+        "wanted",
+    )
+
+    def __init__(self, task: Task) -> None:
+        self.task = task
+        self.trace = TaskTrace(task)
+        self.version = 1
+        self.progress = Progress()
+        self.pace = Pace()
+        self.shown = 0.0
+        self.changed = trio.Event()
+        self.scope: trio.CancelScope | None = None
+        self.wanted = ""
+        """``cancelled`` once somebody asked for that."""
+
+
+class Tasks:
+    """All tasks of this node."""
+
+    def __init__(
+        self, records: HostRecords, events: Events, settings: OrchestrationSettings
+    ) -> None:
+        self._records = records
+        self._events = events
+        self._settings = settings
+        self._entries: dict[str, _Entry] = {}
+        self._handlers: dict[str, Handler] = {}
+        self._undoing: dict[str, UndoHandler] = {}
+        self._held: set[str] = set()
+        self._idle: set[str] = set()
+        self._running = 0
+        self._nursery: trio.Nursery | None = None
+        self.before: Callable[[Task], Awaitable[None]] = _at_once
+        """Waited for before each attempt, which fails where it does."""
+
+    def handle(self, kind: str, handler: Handler, *, idle: bool = False) -> None:
+        """Tasks of *kind* are run by *handler*, which ends with :meth:`Running.commit`. *idle*: it only
+        waits for other tasks, and takes none of their turns."""
+        self._handlers[kind] = handler
+        if idle:
+            self._idle.add(kind)
+
+    def undo(self, kind: str, handler: UndoHandler) -> None:
+        """*handler* takes back effects noted as *kind*: also twice, and also where there is none."""
+        self._undoing[kind] = handler
+
+    async def open(self) -> None:
+        """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
+        tasks = [Task.model_validate_json(body) for body in await self._records.load("task")]
+        for task in sorted(tasks, key=lambda task: task.created_at):
+            self._entries[task.id] = _Entry(task)
+
+    async def run(self, nursery: trio.Nursery) -> None:
+        """Take back what was cut off, then start what waits."""
+        for entry in list(self._entries.values()):
+            await self._take_back(entry)
+            task = entry.task
+            if task.state == "running":
+                if task.resumes:
+                    await self._keep(entry, task.model_copy(update={"state": "waiting"}))
+                    continue
+                error = {
+                    "what": f"{task.kind} of {task.subject} was cut off",
+                    "why": "the node ended while it ran; what it had made was taken back",
+                    "remedy": "start it again",
+                    "code": "task.cut_off",
+                }
+                await self._finish(entry, "failed", (), error=error)
+        self._nursery = nursery
+        self._start_waiting()
+
+    def close(self) -> None:
+        """Start nothing any more; what runs is cancelled with its nursery and taken back by the next
+        run of the node."""
+        self._nursery = None
+
+    # --- Asking ----------------------------------------------------------------------------------
+
+    async def submit(
+        self,
+        kind: str,
+        subject: str,
+        arguments: Mapping[str, Any],
+        *,
+        caller: str = "",
+        holds: Sequence[str] = (),
+        attempts: int = 1,
+        resumes: bool = False,
+        deadline: float | None = None,
+    ) -> Task:
+        """Keep a new task, and start it as soon as nothing holds what it needs.
+
+        Raises:
+          DatabaseError: it cannot be kept, and will not run.
+        """
+        task = Task(
+            kind=kind,
+            subject=subject,
+            arguments=dict(arguments),
+            holds=tuple(holds),
+            caller=caller,
+            most_attempts=attempts,
+            resumes=resumes,
+            deadline=deadline,
+        )
+        entry = _Entry(task)
+        await self._records.apply(self._put(task))
+        self._entries[task.id] = entry
+        self._tell(entry)
+        self._start_waiting()
+        return task
+
+    def list(self, state: str = "all") -> Sequence[JsonObject]:
+        """Newest first."""
+        return [
+            _view(entry)
+            for entry in reversed(self._entries.values())
+            if state == "all" or (entry.task.state in ENDED) == (state == "ended")
+        ]
+
+    def view(self, reference: str) -> JsonObject:
+        """Raises VmNotFoundError."""
+        return _view(self._find(reference))
+
+    async def watch(self, reference: str, version: int = 0, wait: float = 0.0) -> JsonObject:
+        """The task once its version is above *version*, or as it is after *wait* seconds."""
+        entry = self._find(reference)
+        with trio.move_on_after(wait):
+            while entry.version <= version and entry.task.state not in ENDED:
+                await entry.changed.wait()
+        return _view(entry)
+
+    async def ended(self, id: str) -> Task:
+        """The task, once it has ended."""
+        entry = self._entries[id]
+        while entry.task.state not in ENDED:
+            await entry.changed.wait()
+        return entry.task
+
+    async def cancel(self, reference: str) -> JsonObject:
+        """End a task and take back what it made. Returns once that is done.
+
+        Raises:
+          VmConflictError: it has ended already.
+        """
+        entry = self._find(reference)
+        if entry.task.state in ENDED:
+            raise VmConflictError(
+                f"cannot cancel task {entry.task.id[:8]}", why=f"it is {entry.task.state} already"
+            )
+        entry.wanted = "cancelled"
+        if entry.scope is not None:
+            entry.scope.cancel()
+            await self.ended(entry.task.id)
+        else:
+            await self._finish(entry, "cancelled", ())
+        return _view(entry)
+
+    def busy(self, id: str) -> str:
+        """The kind of task that works on the machine or image *id*, or an empty text."""
+        return next(
+            (
+                entry.task.kind
+                for entry in self._entries.values()
+                if entry.task.state not in ENDED and id in entry.task.holds
+            ),
+            "",
+        )
+
+    def all_busy(self) -> dict[str, str]:
+        """The kinds of the running tasks, by the id of their subject: the first that a task holds. It
+        only needs the others to stay as they are."""
+        return {
+            id: entry.task.kind
+            for entry in self._entries.values()
+            if entry.task.state not in ENDED
+            for id in entry.task.holds[:1]
+        }
+
+    # --- Running ---------------------------------------------------------------------------------
+
+    def _start_waiting(self) -> None:
+        if self._nursery is None:
+            return
+        # In the order they came; one that has to wait keeps later ones from what it needs.
+        needed = set(self._held)
+        for entry in list(self._entries.values()):
+            task = entry.task
+            if task.state != "waiting" or entry.scope is not None:
+                continue
+            idle = task.kind in self._idle
+            if self._running >= self._settings.parallel_tasks and not idle:
+                continue
+            if needed.isdisjoint(task.holds):
+                self._running += not idle
+                self._held.update(task.holds)
+                entry.scope = trio.CancelScope()
+                spans.within(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
+            needed.update(task.holds)
+
+    async def _run(self, entry: _Entry) -> None:
+        try:
+            while entry.task.state not in ENDED:
+                await self._attempt(entry)
+        except DatabaseError as exc:
+            # The records cannot be written: the next run of the node takes it back.
+            log.error("task %s cannot be kept: %s", entry.task.id, exc)
+        finally:
+            self._running -= entry.task.kind not in self._idle
+            self._held.difference_update(entry.task.holds)
+            entry.scope = None
+        # Not where the node stops: each would be cancelled at once, and start the next.
+        self._start_waiting()
+
+    async def _attempt(self, entry: _Entry) -> None:
+        task = entry.task
+        scope = entry.scope = trio.CancelScope()
+        if task.deadline is not None:
+            left = task.created_at + task.deadline - time.time()
+            scope.deadline = trio.current_time() + max(0.0, left)
+        error: dict[str, str] | None = None
+        again = False
+        with scope:
+            now = time.time()
+            changes = {
+                "state": "running",
+                "attempts": task.attempts + 1,
+                "started_at": task.started_at or now,
+            }
+            await self._keep(entry, task.model_copy(update=changes))
+            try:
+                handler = self._handlers.get(task.kind)
+                if handler is None:
+                    raise VmConflictError(
+                        f"cannot run {task.kind}", why="this release has no such task"
+                    )
+                await self.before(entry.task)
+                await handler(Running(self, entry))
+                return
+            except Exception as exc:
+                cause = _cause(exc)
+                if isinstance(cause, NovaCronError):
+                    error = _error(cause)
+                    again = cause.retryable and entry.task.attempts < task.most_attempts
+                else:
+                    log.exception("task %s (%s) failed unexpectedly", task.id, task.kind)
+                    error = {
+                        "what": f"{task.kind} of {task.subject} failed unexpectedly",
+                        "why": type(cause).__name__,
+                        "remedy": "see the node's log",
+                        "code": "task.unexpected",
+                    }
+            except BaseExceptionGroup as exc:
+                # What else failed on the way counts no more once it is cancelled.
+                cancelled, _ = exc.split(trio.Cancelled)
+                if cancelled is None:
+                    raise
+                raise cancelled from None
+        if entry.task.state in ENDED:
+            return
+        with trio.CancelScope(shield=True):
+            await self._take_back(entry)
+            if error is None:
+                await self._end_cancelled(entry)
+            elif not again:
+                await self._finish(entry, "failed", (), error=error)
+        if again:
+            entry.scope = trio.CancelScope()
+            with entry.scope:
+                await trio.sleep(RETRY_DELAY * 2 ** (entry.task.attempts - 1))
+            if entry.wanted:
+                await self._finish(entry, "cancelled", ())
+
+    async def _end_cancelled(self, entry: _Entry) -> None:
+        """By its operator, or by its deadline. A stop of the node cancels the nursery, and never comes
+        here: the task stays as it is, to be taken back at the next start."""
+        task = entry.task
+        if entry.wanted:
+            await self._finish(entry, "cancelled", ())
+        else:
+            error = {
+                "what": f"{task.kind} of {task.subject} took too long",
+                "why": f"it had {task.deadline or 0:g} s",
+                "remedy": "",
+                "code": "task.deadline",
+            }
+            await self._finish(entry, "failed", (), error=error)
+
+    async def _take_back(self, entry: _Entry) -> None:
+        """Undo in reverse. What cannot be undone stays noted and is tried at the next start."""
+        while entry.task.undo:
+            step = entry.task.undo[-1]
+            handler = self._undoing.get(step.kind)
+            try:
+                if handler is not None:
+                    await handler(**step.arguments)
+            except Exception:
+                log.exception("task %s: cannot take back %s", entry.task.id, step.kind)
+                return
+            rest = entry.task.undo[:-1]
+            await self._keep(entry, entry.task.model_copy(update={"undo": rest}))
+
+    # --- Keeping ---------------------------------------------------------------------------------
+
+    def _put(self, task: Task) -> Put:
+        return Put("task", task.id, None, task.model_dump_json())
+
+    async def _keep(self, entry: _Entry, task: Task, changes: Iterable[Change] = ()) -> None:
+        await self._records.apply(*changes, self._put(task))
+        entry.task = task
+        self._tell(entry)
+
+    async def _finish(
+        self,
+        entry: _Entry,
+        state: str,
+        changes: Iterable[Change],
+        *,
+        error: dict[str, str] | None = None,
+        result: Mapping[str, Any] | None = None,
+    ) -> None:
+        ended: dict[str, Any] = {
+            "state": state,
+            "finished_at": time.time(),
+            "error": error,
+            "result": dict(result or {}),
+        }
+        if state == "done":
+            ended["undo"] = ()
+        await self._keep(entry, entry.task.model_copy(update=ended), [*changes, *self._forgotten()])
+        if error is not None:
+            log.warning("%s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"])
+        entry.trace.end(entry.task)
+
+    def _forgotten(self) -> Sequence[Change]:
+        """The oldest ended tasks, past those that are kept."""
+        ended = [entry.task.id for entry in self._entries.values() if entry.task.state in ENDED]
+        surplus = ended[: max(0, len(ended) - self._settings.keep_tasks + 1)]
+        for id in surplus:
+            del self._entries[id]
+        return [Remove("task", id) for id in surplus]
+
+    def _advance(self, entry: _Entry, progress: Progress) -> None:
+        entry.progress = progress
+        entry.trace.step(progress.text)
+        now = trio.current_time()
+        if now - entry.shown >= PROGRESS_INTERVAL or progress.done == progress.total:
+            entry.shown = now
+            self._tell(entry)
+
+    def _tell(self, entry: _Entry) -> None:
+        entry.version += 1
+        entry.changed.set()
+        entry.changed = trio.Event()
+        task = entry.task
+        self._events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
+
+    def _find(self, reference: str) -> _Entry:
+        return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
+
+
+async def _at_once(task: Task) -> None:
+    """Nothing stands against it."""
+
+
+def _view(entry: _Entry) -> JsonObject:
+    return entry.task.view() | {
+        "version": entry.version,
+        "progress": entry.progress._asdict(),
+    }
+
+
+def _error(exc: NovaCronError) -> dict[str, str]:
+    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
+
+
+def _cause(exc: Exception) -> Exception:
+    """Unwrap the error from the exception groups of a handler's nurseries."""
+    while isinstance(exc, ExceptionGroup) and len(exc.exceptions) == 1:
+        exc = exc.exceptions[0]
+    return exc

@@ -1,0 +1,31 @@
+"""A task as spans: one from its submission to its end, and below that one for each step."""
+
+from __future__ import annotations
+
+from novacron import spans
+from novacron.orchestration.tasks.record import Task
+
+
+class TaskTrace:
+    """Does nothing while no spans are recorded."""
+
+    def __init__(self, task: Task) -> None:
+        self.span = spans.begin(f"task {task.kind}")
+        self._step: spans.Span | None = None
+
+    def step(self, text: str) -> None:
+        """A step lasts for as long as the task's progress has the same *text*."""
+        if self.span is None or (self._step and self._step.name == text):
+            return
+        if self._step:
+            self._step.end()
+        self._step = spans.Span(text, self.span.context) if text else None
+
+    def end(self, task: Task) -> None:
+        if self.span is None:
+            return
+        self.step("")
+        figures = {key: value for key, value in task.result.items() if type(value) in (int, float)}
+        self.span.note(**figures)
+        self.span.note(task=task.id, subject=task.subject, state=task.state, attempts=task.attempts)
+        self.span.end(task.error["what"] if task.error else "")

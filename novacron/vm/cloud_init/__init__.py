@@ -1,0 +1,1 @@
+"""The seed disk that configures a guest at its first start."""

@@ -1,0 +1,213 @@
+"""The seed that cloud-init reads at a guest's first start: its name, who may log in, and what its
+operator wants besides.
+
+It finds this on a small disk with the label ``cidata`` (cloud-init's data source NoCloud). Operators'
+user data go along as they are; ours are a part behind them that adds to lists and replaces nothing.
+"""
+
+from __future__ import annotations
+
+import base64
+import email
+import gzip
+import hashlib
+import io
+import json
+import re
+import zlib
+from typing import Any
+
+import trio
+import yaml
+
+from novacron.units import MIB
+from novacron.vm.cloud_init.iso9660 import iso_image
+from novacron.vm.cloud_init.ssh_keys import read_ssh_key
+from novacron.vm.cloud_init.text_files import read_text
+from novacron.vm.description import Machine
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.storage.pools import Pool
+from novacron.vm.storage.volumes import directory_of, making
+
+__all__ = ["check_user_data", "read_ssh_key", "seed_files", "seed_image", "write_seed"]
+
+LABEL = "cidata"
+MOST_USER_DATA = MIB
+KINDS = {
+    "#cloud-config-archive": "text/cloud-config-archive",
+    "#cloud-config-jsonp": "text/cloud-config-jsonp",
+    "#cloud-config": "text/cloud-config",
+    "#cloud-boothook": "text/cloud-boothook",
+    "#include-once": "text/x-include-once-url",
+    "#include": "text/x-include-url",
+    "#part-handler": "text/part-handler",
+    "## template: jinja": "text/jinja2",
+    "#!": "text/x-shellscript",
+}
+"""First line to what cloud-init calls it; the longer of two that begin alike stands first."""
+
+GUEST_AGENT = """\
+command -v qemu-ga >/dev/null || {
+  if command -v apt-get; then apt-get -q update; DEBIAN_FRONTEND=noninteractive apt-get -qy install qemu-guest-agent
+  elif command -v dnf; then dnf -qy install qemu-guest-agent
+  elif command -v zypper; then zypper -nq install qemu-guest-agent
+  elif command -v apk; then apk add -q qemu-guest-agent
+  elif command -v pacman; then pacman -S --noconfirm qemu-guest-agent
+  fi
+}
+if command -v systemctl >/dev/null; then systemctl enable --now qemu-guest-agent
+else rc-update add qemu-guest-agent; rc-service qemu-guest-agent start
+fi || true
+"""
+"""Not by ``packages``: that would ask the distribution's servers also where the agent is there."""
+
+
+def check_user_data(data: bytes | str) -> str:
+    """User data as they are kept: text that cloud-init understands, or nothing.
+
+    Raises:
+      VmInvalidError: cloud-init would leave them out without a word, or they are too large.
+    """
+    if isinstance(data, bytes) and data[:2] == b"\x1f\x8b":
+        data = _unpacked(data)
+    text = read_text(data, "use the user data")
+    if len(text.encode()) > MOST_USER_DATA:
+        raise _refused("they are larger than 1 MiB", "have them fetch the rest: #include URL")
+    if not text.strip():
+        return ""
+    # cloud-init looks at the first line alone, and people put a comment above it.
+    text = re.sub(r"\A(?:[ \t]*\n|# .*\n|---[ \t]*\n)+(?=#cloud-config)", "", text, flags=re.I)
+    text = text.strip("\n") + "\n"
+    kind = _kind(text)
+    if kind == "text/cloud-config":
+        _check_config(text)
+    return text
+
+
+def seed_files(machine: Machine) -> dict[str, bytes]:
+    """Name to content of what *machine* is to find. Pure."""
+    # JSON is YAML too, but for letters beyond 16 bits, which are therefore written out.
+    files = {
+        "meta-data": _json({"instance-id": machine.id, "local-hostname": machine.name}),
+        "user-data": _user_data(machine),
+    }
+    if len(machine.nics) > 1:
+        # Left alone, cloud-init brings up the first one.
+        files["network-config"] = _json(
+            {
+                "version": 1,
+                "config": [
+                    {
+                        "type": "physical",
+                        "name": f"eth{index}",
+                        "mac_address": nic.mac.lower(),
+                        "subnets": [{"type": "dhcp"}],
+                    }
+                    for index, nic in enumerate(machine.nics)
+                ],
+            }
+        )
+    return files
+
+
+def seed_image(machine: Machine) -> bytes:
+    """The content of that disk. Pure.
+
+    Raises VmInvalidError: cloud-init could not use the machine's user data.
+    """
+    return iso_image(LABEL, seed_files(machine))
+
+
+async def write_seed(pool: Pool, machine: Machine) -> tuple[str, int]:
+    """Make the seed of *machine*, or make it anew. Returns its file, relative to *pool*, and size.
+
+    Raises VmInvalidError: cloud-init could not use the machine's user data.
+    """
+    file = f"{directory_of(machine.id)}/seed.iso"
+    image = seed_image(machine)
+    async with making(pool, file, replace=True) as path:
+        await trio.to_thread.run_sync(path.write_bytes, image)
+    return file, len(image)
+
+
+def _user_data(machine: Machine) -> bytes:
+    ours: dict[str, Any] = {
+        # For whatever is in both: the operator's stays, and lists are added up.
+        "merge_how": [
+            {"name": "list", "settings": ["append"]},
+            {"name": "dict", "settings": ["no_replace", "recurse_list"]},
+        ],
+        "runcmd": [["sh", "-c", GUEST_AGENT]],
+    }
+    if machine.ssh_keys:
+        ours["ssh_authorized_keys"] = list(machine.ssh_keys)
+    config = b"#cloud-config\n" + _json(ours)
+    theirs = check_user_data(machine.user_data)
+    if not theirs:
+        return config
+    kind = _kind(theirs)
+    boundary = f"==={hashlib.sha256(theirs.encode() + config).hexdigest()[:32]}==="
+    parts = [
+        # A message of several parts is one part as it is.
+        theirs.encode() if kind == "multipart" else _part(kind, "user-data", theirs.encode()),
+        _part("text/cloud-config", "novacron", config),
+    ]
+    head = f'Content-Type: multipart/mixed; boundary="{boundary}"\nMIME-Version: 1.0\n'
+    between = f"\n--{boundary}\n".encode()
+    return (
+        head.encode() + b"".join(between + part for part in parts) + f"\n--{boundary}--\n".encode()
+    )
+
+
+def _part(kind: str, name: str, content: bytes) -> bytes:
+    head = (
+        f'Content-Type: {kind}; charset="utf-8"\nMIME-Version: 1.0\n'
+        f'Content-Transfer-Encoding: base64\nContent-Disposition: attachment; filename="{name}"\n\n'
+    )
+    return head.encode() + base64.encodebytes(content)
+
+
+def _json(value: dict[str, Any]) -> bytes:
+    return json.dumps(value, indent=1, ensure_ascii=False).encode() + b"\n"
+
+
+def _kind(text: str) -> str:
+    for start, kind in KINDS.items():
+        if text[:40].lower().startswith(start):
+            return kind
+    if text[:4096].lower().startswith(("content-type:", "mime-version:")):
+        if email.message_from_string(text).is_multipart():
+            return "multipart"
+        raise _refused(
+            "they are a MIME message without parts", "give the content of the part alone"
+        )
+    first = text.split("\n", 1)[0][:40]
+    remedy = "begin them with the line #cloud-config, or for a script with #!/bin/sh"
+    raise _refused(f"cloud-init does not know what begins with {first!r}", remedy)
+
+
+def _check_config(text: str) -> None:
+    try:
+        found = yaml.load(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    except yaml.YAMLError as exc:
+        mark = getattr(exc, "problem_mark", None)
+        where = f" in line {mark.line + 1}" if mark else ""
+        why = getattr(exc, "problem", None) or "it cannot be read"
+        raise _refused(f"they are no YAML{where}: {why}", "correct the line") from None
+    if not isinstance(found, dict):
+        raise _refused(
+            "there is nothing like `packages: [vim]` in them",
+            "write them as cloud-init describes it",
+        )
+
+
+def _unpacked(data: bytes) -> bytes:
+    try:
+        with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+            return file.read(2 * MOST_USER_DATA + 2)
+    except (OSError, EOFError, zlib.error):
+        raise _refused("they are packed, and damaged", "give the plain text") from None
+
+
+def _refused(why: str, remedy: str) -> VmInvalidError:
+    return VmInvalidError("cannot use the user data", why=why, remedy=remedy)

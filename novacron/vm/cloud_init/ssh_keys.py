@@ -1,0 +1,115 @@
+"""Public keys for a guest, as people save and paste them."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import re
+import struct
+
+from novacron.vm.cloud_init.text_files import read_text
+from novacron.vm.errors import VmInvalidError
+
+LINE = re.compile(
+    r"(?P<options>(?:[^\s\"]|\"(?:\\.|[^\"\\])*\")+[ \t]+)?"
+    r"(?P<kind>(?:sk-)?(?:ssh|ecdsa)-[a-z0-9-]+(?:@openssh\.com)?)[ \t]+(?P<key>[A-Za-z0-9+/=]+)"
+    r"(?P<comment>.*)"
+)
+EXAMPLE = "give the file that ends with .pub, such as ~/.ssh/id_ed25519.pub"
+
+
+def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
+    """The public keys in a ``.pub`` file, an ``authorized_keys`` or PuTTY's export, a line each.
+
+    Raises:
+      VmInvalidError: there is none, one is damaged, or it is a private key, which nobody may have.
+    """
+    text = read_text(text, "read the SSH key")
+    if "PRIVATE KEY-----" in text or "PuTTY-User-Key-File" in text or "SSH PRIVATE KEY" in text:
+        raise _refused(
+            "it is a PRIVATE key, which must never leave its owner's computer",
+            f"{EXAMPLE}; make a new pair if others may have seen this one",
+        )
+    text = re.sub(
+        r"-{4} ?BEGIN SSH2 PUBLIC KEY ?-{4}\n(.*?)-{4} ?END SSH2 PUBLIC KEY ?-{4}",
+        lambda found: _exported(found[1]),
+        text,
+        flags=re.S,
+    )
+    if "BEGIN " in text and "PUBLIC KEY-----" in text:
+        raise _refused(
+            "it is a public key in a form that OpenSSH does not read",
+            "convert it: ssh-keygen -i -m PKCS8 -f FILE",
+        )
+    keys: list[str] = []
+    lines = [line.strip().strip("\u200b") for line in text.split("\n")]
+    while lines:
+        line = lines.pop(0)
+        if not line or line.startswith("#"):
+            continue
+        found = LINE.fullmatch(line)
+        if found is None:
+            raise _refused(f"a line of it is no public key: {line[:20]}…", EXAMPLE)
+        # A terminal's window breaks long lines, and who copies them gets several.
+        while not _is_whole(found) and not found["comment"] and lines and lines[0]:
+            longer = LINE.fullmatch(line + lines[0])
+            if longer is None or LINE.fullmatch(lines[0]):
+                break
+            line, found = line + lines.pop(0), longer
+        _check(found)
+        if line not in keys:
+            keys.append(line)
+    if not keys:
+        raise _refused("there is none in it", EXAMPLE)
+    return tuple(keys)
+
+
+def _exported(body: str) -> str:
+    """The line of a key in the form of RFC 4716, which PuTTY and others save."""
+    body = re.sub(r"\\\n", "", body)
+    comment = re.search(r'^Comment: *"?(.*?)"?$', body, re.M)
+    data = re.sub(r"^[A-Za-z0-9-]+:.*$|\s", "", body, flags=re.M)
+    fields = _fields(data)
+    kind = fields[0].decode("ascii", "replace") if fields else "ssh-unknown"
+    return f"{kind} {data}{' ' + comment[1] if comment else ''}\n"
+
+
+def _fields(key: str) -> list[bytes]:
+    """The fields of the key; nothing where its end is missing."""
+    try:
+        data = base64.b64decode(key, validate=True)
+    except binascii.Error:
+        return []
+    fields = []
+    while data:
+        if len(data) < 4:
+            return []
+        (length,) = struct.unpack(">I", data[:4])
+        if len(data) < 4 + length:
+            return []
+        fields.append(data[4 : 4 + length])
+        data = data[4 + length :]
+    return fields if len(fields) > 1 else []
+
+
+def _is_whole(found: re.Match[str]) -> bool:
+    return bool(_fields(found["key"]))
+
+
+def _check(found: re.Match[str]) -> None:
+    kind = found["kind"]
+    fields = _fields(found["key"])
+    if not fields or fields[0] != kind.encode():
+        raise _refused(
+            f"the {kind} key in it is damaged or cut off", "copy it again, the whole line"
+        )
+    if "-cert-" in kind:
+        raise _refused("it is a certificate, not a key", EXAMPLE)
+    if kind == "ssh-dss":
+        raise _refused(
+            "it is a DSA key, which OpenSSH takes no more", "make another: ssh-keygen -t ed25519"
+        )
+
+
+def _refused(why: str, remedy: str) -> VmInvalidError:
+    return VmInvalidError("cannot read the SSH key", why=why, remedy=remedy)

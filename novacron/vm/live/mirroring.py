@@ -1,0 +1,226 @@
+"""The disks of a running guest, kept equal with those of a QEMU that waits for it elsewhere.
+
+That one exports its disks by NBD. What the guest writes reaches both, so that when it stands still
+nothing is left to copy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
+
+import trio
+
+from novacron.record import Record
+from novacron.unix_sockets import connect
+from novacron.vm.errors import VmError
+from novacron.vm.live.live_layers import LOOK, SLOW
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.qmp import QmpError
+
+SOCKET = "nbd"
+"""In the directory of the guest that waits."""
+JOB = "mirror-"
+PIECE = 1 << 20
+
+
+class Mirror(Record):
+    """A disk to be kept equal."""
+
+    name: str
+    """The name of its NBD export."""
+    node: str
+    """QEMU's name of what the guest writes to."""
+    changes_only: bool
+    """Whether the other side stands on the same image, and needs only what lies above it."""
+
+
+# --- The side that waits ---------------------------------------------------------------------------
+
+
+async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:
+    """Let the disks of a QEMU that waits be written from outside. *nodes*: name of the export to QEMU's
+    of the disk. *images*: QEMU's names of images below them, which can be read as ``image/0`` and so on."""
+    address = {"type": "unix", "data": {"path": SOCKET}}
+    await guest.execute("nbd-server-start", {"addr": address, "max-connections": 0})
+    for name, node in nodes.items():
+        one = {"type": "nbd", "id": f"export-{name}", "node-name": node, "name": name}
+        await guest.execute("block-export-add", {**one, "writable": True}, within=SLOW)
+    for number, node in enumerate(images):
+        # No disk can have this name.
+        one = {"type": "nbd", "id": f"image-{number}", "node-name": node, "name": f"image/{number}"}
+        await guest.execute("block-export-add", one, within=SLOW)
+
+
+async def close_exports(guest: Guest) -> None:
+    """From now on the disks are the guest's alone."""
+    with contextlib.suppress(QmpError):
+        await guest.execute("nbd-server-stop", within=SLOW)
+    while await guest.execute("query-block-exports"):  # noqa: ASYNC110 - QEMU tells nobody
+        await trio.sleep(LOOK / 50)
+
+
+async def serve(guest: Guest, stream: trio.abc.HalfCloseableStream) -> None:
+    """Pass a connection from the other node on to the exports."""
+    async with await connect(guest.directory / SOCKET) as exports:
+        await relay(stream, exports)
+
+
+@contextlib.asynccontextmanager
+async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
+    """So many of this node's own to the exports, as sockets."""
+    async with contextlib.AsyncExitStack() as stack:
+        found = []
+        for _ in range(number):
+            one = await stack.enter_async_context(await connect(guest.directory / SOCKET))
+            found.append(one.socket.fileno())
+        yield found
+
+
+# --- The side that the guest runs on ---------------------------------------------------------------
+
+
+@contextlib.asynccontextmanager
+async def reaching(
+    directory: Path, dial: Callable[[], Awaitable[trio.abc.HalfCloseableStream]]
+) -> AsyncIterator[str]:
+    """A socket in *directory*, by whose name QEMU reaches the exports; *dial* makes a connection to the
+    other node for each of QEMU's."""
+    name = f"mirror-{os.urandom(4).hex()}"
+    opened = os.open(directory, os.O_PATH | os.O_DIRECTORY)
+    try:
+        listener = trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM)
+        await listener.bind(f"/proc/self/fd/{opened}/{name}")
+    finally:
+        os.close(opened)
+    # Who may enter the directory is QEMU's user and this node.
+    os.chmod(directory / name, 0o666)
+    listener.listen(64)
+
+    async def pass_on(connection: trio.SocketStream) -> None:
+        with contextlib.suppress(VmError, trio.BrokenResourceError, trio.ClosedResourceError):
+            async with connection, await dial() as far:
+                await relay(connection, far)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, pass_on, [trio.SocketListener(listener)])
+        try:
+            yield name
+        finally:
+            nursery.cancel_scope.cancel()
+            (directory / name).unlink(missing_ok=True)
+
+
+async def begin(guest: Guest, mirrors: Sequence[Mirror], socket: str) -> None:
+    """Copy the disks, and from then on whatever the guest writes."""
+    for mirror in mirrors:
+        await guest.execute(
+            "blockdev-add",
+            {
+                "driver": "nbd",
+                "node-name": f"{JOB}{mirror.name}",
+                "server": {"type": "unix", "path": socket},
+                "export": mirror.name,
+                "discard": "unmap",
+            },
+            within=SLOW,
+        )
+        await guest.execute(
+            "blockdev-mirror",
+            {
+                "job-id": f"{JOB}{mirror.name}",
+                "device": mirror.node,
+                "target": f"{JOB}{mirror.name}",
+                "sync": "top" if mirror.changes_only else "full",
+                "copy-mode": "write-blocking",
+                "auto-dismiss": False,
+            },
+            within=SLOW,
+        )
+
+
+async def until_equal(
+    guest: Guest, mirrors: Sequence[Mirror], progress: Callable[[int, int], None]
+) -> None:
+    """Raises VmError: a disk could not be copied; says why."""
+    while mirrors:
+        news = guest.news
+        jobs = await _jobs(guest)
+        for job in jobs:
+            if "error" in job or job["status"] in ("concluded", "aborting"):
+                raise VmError(
+                    f"a disk of {guest.name} cannot be copied",
+                    why=str(job.get("error", "the other side went away")),
+                )
+        progress(
+            sum(int(str(job["current-progress"])) for job in jobs),
+            sum(int(str(job["total-progress"])) for job in jobs),
+        )
+        if all(job["status"] == "ready" for job in jobs):
+            return
+        with trio.move_on_after(LOOK):
+            await news.wait()
+
+
+async def end(guest: Guest) -> None:
+    """Let go of the copies. Where the guest stands still and all were equal, they are whole."""
+    news = guest.news
+    while jobs := await _jobs(guest):
+        for job in jobs:
+            id = str(job["id"])
+            if job["status"] == "concluded":
+                if "error" in job:
+                    raise VmError(f"a disk of {guest.name} cannot be copied", why=str(job["error"]))
+                await guest.execute("job-dismiss", {"id": id})
+            elif job["status"] in ("running", "ready", "paused", "standby"):
+                with contextlib.suppress(QmpError):
+                    await guest.execute("block-job-cancel", {"device": id})
+        with trio.move_on_after(LOOK / 10):
+            await news.wait()
+        news = guest.news
+    await _close(guest)
+
+
+async def abandon(guest: Guest) -> None:
+    """Let go of copies that nobody needs any more, however far they came. Harmless when repeated."""
+    while jobs := await _jobs(guest):
+        for job in jobs:
+            with contextlib.suppress(QmpError):
+                if job["status"] == "concluded":
+                    await guest.execute("job-dismiss", {"id": job["id"]})
+                else:
+                    cancel = {"device": job["id"], "force": True}
+                    await guest.execute("block-job-cancel", cancel)
+        await trio.sleep(LOOK)
+    await _close(guest)
+
+
+async def _jobs(guest: Guest) -> list[dict[str, object]]:
+    return [job for job in await guest.execute("query-jobs") if job["id"].startswith(JOB)]
+
+
+async def _close(guest: Guest) -> None:
+    for node in await guest.execute("query-named-block-nodes", {"flat": True}):
+        if node["node-name"].startswith(JOB):
+            await guest.execute("blockdev-del", {"node-name": node["node-name"]}, within=SLOW)
+
+
+# --- Both ------------------------------------------------------------------------------------------
+
+
+async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
+    """Pass on what either says, until one of them has ended."""
+
+    async def pump(
+        source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream
+    ) -> None:
+        with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            while data := await source.receive_some(PIECE):
+                await target.send_all(data)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pump, one, other)
+        nursery.start_soon(pump, other, one)

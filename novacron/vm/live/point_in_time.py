@@ -1,0 +1,201 @@
+"""The disks of a machine as they were in one moment, to be read while its guest goes on.
+
+Before the guest overwrites a block, QEMU saves the old one in a scratch file beside the disk ("fleecing"). So the
+guest never waits for whoever reads. A bitmap named after the moment notes what is written from then on; it lasts
+as long as that QEMU and the disk's top layer do.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+from collections.abc import AsyncIterator, Collection, Sequence
+from typing import Any, Final
+
+import trio
+
+from novacron.record import Record
+from novacron.unix_sockets import connect
+from novacron.vm.description import Disk, Machine
+from novacron.vm.errors import VmConflictError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import live_layers, mirroring
+from novacron.vm.live.live_layers import LOOK, SLOW
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.qmp import QmpError
+from novacron.vm.storage import nbd, qemu_img, volumes
+from novacron.vm.storage.pools import Pools
+
+PAST: Final = "past-"
+"""Begins the names of nodes, jobs and exports."""
+SINCE: Final = "since-"
+"""Begins the names of bitmaps."""
+CHANGED: Final = "changed"
+WHAT: Final = "read a disk as it is now"
+
+
+class View(Record):
+    """One disk."""
+
+    export: nbd.Export
+    size_bytes: int
+    tracked: bool
+    """Whether the extents of *export* tell what has changed; else they tell where the holes are."""
+
+
+def written(machine: Machine) -> list[Disk]:
+    """Its disks but for media and the seed."""
+    return [disk for disk in machine.disks if disk.kind == "disk"]
+
+
+async def fingerprint(pools: Pools, machine: Machine) -> str:
+    """The fingerprint of a stopped machine: the same for as long as nothing writes to its disks."""
+    found = []
+    for disk in written(machine):
+        status = await trio.Path(pools.get(disk.pool).place(disk.file)).stat()
+        found.append((disk.id, disk.file, status.st_ino, status.st_size, status.st_ctime_ns))
+    return hashlib.sha256(repr(found).encode()).hexdigest()[:32]
+
+
+@contextlib.asynccontextmanager
+async def of_stopped(pools: Pools, machine: Machine) -> AsyncIterator[Sequence[View]]:
+    """This takes no lock, so that the machine can start at any time: what was read counts only if the
+    :func:`fingerprint` is the same afterwards."""
+    async with contextlib.AsyncExitStack() as stack:
+        views = []
+        for disk in written(machine):
+            pool = pools.get(disk.pool)
+            await volumes.chain(pool, disk.file, WHAT)
+            file = {"driver": "file", "filename": str(pool.place(disk.file))}
+            name = "json:" + json.dumps({"force-share": True, "file": file})
+            export = await stack.enter_async_context(nbd.opened(name, "--read-only", what=WHAT))
+            views.append(View(export, disk.size_bytes, tracked=False))
+        yield views
+
+
+@contextlib.asynccontextmanager
+async def of_running(
+    pools: Pools,
+    hypervisor: Hypervisor,
+    machine: Machine,
+    guest: Guest,
+    moment: str,
+    earlier: str,
+    known: Collection[str],
+) -> AsyncIterator[Sequence[View]]:
+    """However this ends, :func:`release` has to follow before anything else is done to the disks.
+
+    Args:
+      moment: A new name for this one.
+      earlier: The name of one of which the reader has the disks with the ids *known*.
+    """
+    disks = written(machine)
+    nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+    tracking = await _forget_moments(guest, nodes, but=earlier)
+    files = live_layers.OpenFiles(nodes)
+    actions, tracked = [], set()
+    for disk in disks:
+        node = files.node(hypervisor.path(disk))
+        if node is None:
+            raise VmConflictError(
+                f"cannot {WHAT}",
+                why=f"the QEMU of {machine.name} does not have {disk.name} open",
+                remedy=f"novacron vm restart {machine.name}",
+            )
+        await _add_scratch(pools, hypervisor, guest, disk, node)
+        if node in tracking and disk.id in known:
+            tracked.add(disk.id)
+        actions += _actions(disk, node, moment, earlier if disk.id in tracked else "")
+    await guest.execute("transaction", {"actions": actions}, within=SLOW)
+    await guest.learn_disks()
+    if disks:
+        await mirroring.export(guest, {})
+    async with contextlib.AsyncExitStack() as stack:
+        views = []
+        for disk in disks:
+            name, changes = _name(disk), disk.id in tracked
+            one = {"type": "nbd", "id": name, "node-name": name, "bitmaps": [CHANGED] * changes}
+            await guest.execute("block-export-add", one, within=SLOW)
+            stream = await connect(guest.directory / mirroring.SOCKET)
+            await stack.enter_async_context(stream)
+            context = nbd.BITMAP + CHANGED if changes else nbd.ALLOCATION
+            export = await nbd.Export.open(stream, name, context)
+            views.append(View(export, disk.size_bytes, changes))
+        yield views
+
+
+async def release(pools: Pools, machine: Machine, guest: Guest | None) -> None:
+    """Take back what :func:`of_running` made, however far it came, also in an earlier run of the node."""
+    if guest is not None:
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+        if names := [one["node-name"] for one in nodes if one["node-name"].startswith(PAST)]:
+            await mirroring.close_exports(guest)
+            while jobs := {job["id"] for job in await guest.execute("query-jobs")} & set(names):
+                for job in jobs:
+                    with contextlib.suppress(QmpError):
+                        await guest.execute("job-cancel", {"id": job}, within=SLOW)
+                await trio.sleep(LOOK / 10)
+            for name in names:
+                await guest.execute("blockdev-del", {"node-name": name}, within=SLOW)
+            await guest.learn_disks()
+    for disk in written(machine):
+        await trio.Path(pools.get(disk.pool).place(_scratch(disk))).unlink(missing_ok=True)
+
+
+def _name(disk: Disk) -> str:
+    return f"{PAST}{disk.slot}"
+
+
+def _scratch(disk: Disk) -> str:
+    return f"{disk.file}.scratch"
+
+
+async def _forget_moments(guest: Guest, nodes: Sequence[dict[str, Any]], but: str) -> set[str]:
+    """Returns the nodes that know what was written since the moment *but*."""
+    found = set()
+    for node in nodes:
+        for bitmap in node.get("dirty-bitmaps", ()):
+            one = {"node": node["node-name"], "name": bitmap.get("name", "")}
+            if one["name"] == SINCE + but:
+                found.add(one["node"])
+            elif one["name"].startswith(SINCE):
+                await guest.execute("block-dirty-bitmap-remove", one)
+    return found
+
+
+async def _add_scratch(
+    pools: Pools, hypervisor: Hypervisor, guest: Guest, disk: Disk, node: str
+) -> None:
+    pool = pools.get(disk.pool)
+    await pools.require(pool, volumes.THIN, f"what {guest.name} overwrites while it is read")
+    async with volumes.making(pool, _scratch(disk), replace=True) as new:
+        await qemu_img.create(new, disk.size_bytes, what=WHAT)
+    path = str(pool.place(_scratch(disk)))
+    await hypervisor.admit(path)
+    scratch = {
+        "driver": "qcow2",
+        "node-name": _name(disk),
+        "backing": node,
+        "cache": {"no-flush": True},
+        "file": {"driver": "file", "filename": path},
+    }
+    await guest.execute("blockdev-add", scratch, within=SLOW)
+
+
+def _actions(disk: Disk, node: str, moment: str, earlier: str) -> list[dict[str, Any]]:
+    name = _name(disk)
+    backup = {"job-id": name, "device": node, "target": name, "sync": "none"}
+    # The backup comes first: from there on the disk takes no writes until the transaction ends.
+    actions: list[tuple[str, dict[str, Any]]] = [
+        ("blockdev-backup", backup | {"filter-node-name": f"saving-{disk.slot}"}),
+        ("block-dirty-bitmap-add", {"node": node, "name": SINCE + moment}),
+    ]
+    if earlier:
+        # A copy: the earlier bitmap goes on, for the case that the reader does not get to the end.
+        source = {"node": node, "name": SINCE + earlier}
+        actions += [
+            ("block-dirty-bitmap-add", {"node": name, "name": CHANGED, "disabled": True}),
+            ("block-dirty-bitmap-merge", {"node": name, "target": CHANGED, "bitmaps": [source]}),
+        ]
+    return [{"type": kind, "data": data} for kind, data in actions]

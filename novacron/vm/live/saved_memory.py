@@ -1,0 +1,136 @@
+"""The memory of a running guest, saved to a file and taken up again."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import trio
+
+from novacron.record import Record
+from novacron.units import MIB
+from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError
+from novacron.vm.live.live_layers import LOOK, SLOW, hold, let_go
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage.qemu_img import Progress
+
+NAME = "memory"
+PAUSE = 50
+"""Milliseconds that the guest may stand still for the last of its memory, as far as QEMU can tell."""
+ROUNDS = 4
+"""Times that QEMU goes over the memory while the guest writes to it, before it has to stand still."""
+PAUSE_LOOK = 0.002
+AGENT = 1.0
+"""Seconds for the guest's agent."""
+
+
+class Saved(Record):
+    bytes: int
+    paused_seconds: float
+
+
+async def save(
+    guest: Guest, path: Path, between: Callable[[], Awaitable[None]], progress: Progress | None
+) -> Saved:
+    """Save the guest's memory to the new file *path*. It runs on meanwhile, and stands still only for
+    what it wrote last and for *between*, which sees its disks as its memory does.
+
+    Where this fails or is cut off, :func:`let_go` sees to the guest.
+
+    Raises:
+      VmCapacityError: the disk is full.
+      VmError: QEMU cannot; says why.
+    """
+    held = await hold(guest)
+    file = await trio.to_thread.run_sync(os.open, path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
+    try:
+        await guest.execute("getfd", {"fdname": NAME}, descriptor=file)
+        await _set(guest, stop_between=True)
+        await guest.execute("migrate", {"uri": f"fd:{NAME}"})
+        await _until(guest, "pre-switchover", held, progress)
+        await between()
+        await guest.execute("migrate-continue", {"state": "pre-switchover"})
+        await _until(guest, "completed", False, None)
+        if held:
+            await let_go(guest)
+        paused = trio.current_time() - guest.stopped_at if held else 0.0
+        await _set(guest, stop_between=False)
+        await trio.to_thread.run_sync(os.fsync, file)
+        return Saved(os.fstat(file).st_size, paused)
+    finally:
+        os.close(file)
+
+
+async def _set(guest: Guest, *, stop_between: bool) -> None:
+    capability = {"capability": "pause-before-switchover", "state": stop_between}
+    await guest.execute("migrate-set-capabilities", {"capabilities": [capability]})
+    # The default bandwidth, 128 MiB/s, is meant for a network that others use.
+    speed = {"max-bandwidth": 2**40, "downtime-limit": PAUSE}
+    await guest.execute("migrate-set-parameters", speed)
+
+
+async def _until(guest: Guest, status: str, running: bool, progress: Progress | None) -> None:
+    while True:
+        found = await guest.execute("query-migrate")
+        memory = found.get("ram", {})
+        if found["status"] == status:
+            return
+        if found["status"] in ("failed", "cancelled", "completed"):
+            why = found.get("error-desc", found["status"])
+            full = "No space" in why or await trio.to_thread.run_sync(_is_full, guest.directory)
+            raise (VmCapacityError if full else VmError)(
+                f"cannot save the memory of {guest.name}",
+                why=why,
+                remedy="free space in its pool" if full else "",
+            )
+        if running and memory.get("dirty-sync-count", 0) > ROUNDS:
+            # It writes faster than the disk does.
+            await guest.execute("stop", within=SLOW)
+            running = False
+        if progress is not None and memory.get("total"):
+            progress(1 - memory["remaining"] / memory["total"])
+        await trio.sleep(LOOK if running and memory.get("dirty-sync-count", 0) < 2 else PAUSE_LOOK)
+
+
+def _is_full(path: Path) -> bool:
+    found = os.statvfs(path)
+    return found.f_bavail * found.f_frsize < MIB
+
+
+async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
+    """Give a QEMU that waits for it the memory in *path*, and have the guest go on, at today's time.
+
+    Raises VmUnavailableError: QEMU cannot use it and has ended. *failure* tells what it said.
+    """
+    file = await trio.to_thread.run_sync(os.open, path, os.O_RDONLY)
+    try:
+        await guest.execute("getfd", {"fdname": NAME}, descriptor=file)
+        await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
+        while (found := await guest.execute("query-migrate")).get("status") != "completed":
+            if found.get("status") == "failed":
+                raise _useless(guest, found.get("error-desc", ""))
+            await trio.sleep(PAUSE_LOOK)
+        await guest.execute("cont", within=SLOW)
+        with contextlib.suppress(VmError):
+            # Else it goes on with the time of the snapshot. Not every guest has an agent.
+            await guest.agent.call("guest-set-time", AGENT, time=time.time_ns())
+    except VmError as exc:
+        with trio.move_on_after(1):
+            await guest.settled.wait()
+        if guest.ended.is_set():
+            raise _useless(guest, await trio.to_thread.run_sync(failure)) from exc
+        raise
+    finally:
+        os.close(file)
+
+
+def _useless(guest: Guest, why: str) -> VmUnavailableError:
+    return VmUnavailableError(
+        f"QEMU cannot take up the saved memory of {guest.name}",
+        why=why,
+        remedy="another QEMU or processor may have saved it; its disks are whole: "
+        f"novacron vm clone {guest.name} NAME --snapshot SNAPSHOT",
+    )

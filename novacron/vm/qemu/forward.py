@@ -1,0 +1,93 @@
+"""A connection from the node to a port of a guest, whatever network it is on."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+import trio
+
+from novacron.vm.errors import VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from novacron.vm.qemu.guest import Guest
+
+DEADLINE = 10.0
+LOOK = 0.05
+
+_LINE = re.compile(r"TCP\[(\w+)\]\s+\d+\s+(\S+)\s+(\d+)\s+(\S+)\s+(\d+)")
+
+
+async def open_port(guest: Guest, port: int, addresses: list[str]) -> trio.SocketStream:
+    """A connection to *port* of *guest*: at one of *addresses*, or through QEMU's own network.
+
+    Raises VmUnresponsiveError: nothing answers there.
+    """
+    for address in addresses:
+        try:
+            with trio.fail_after(DEADLINE):
+                return await trio.open_tcp_stream(address, port)
+        except (OSError, trio.TooSlowError):
+            continue
+    if addresses:
+        raise _silent(guest, port)
+    return await _through_qemu(guest, port)
+
+
+async def _through_qemu(guest: Guest, port: int) -> trio.SocketStream:
+    """By a port of loopback that QEMU opens for this connection alone, and closes right after."""
+    entry = await _open(guest, port)
+    try:
+        stream = await trio.open_tcp_stream("127.0.0.1", entry)
+    except OSError as exc:
+        raise _silent(guest, port) from exc
+    finally:
+        with trio.CancelScope(shield=True):
+            await _ask(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
+    try:
+        # QEMU takes the connection before the guest has; what it thinks of the guest's end tells.
+        with trio.fail_after(DEADLINE):
+            while (state := await _state(guest, entry, port)) != "ESTABLISHED":
+                if state is None:
+                    raise _silent(guest, port)
+                await trio.sleep(LOOK)
+    except trio.TooSlowError:
+        await stream.aclose()
+        raise _silent(guest, port) from None
+    except BaseException:
+        stream.socket.close()
+        raise
+    return stream
+
+
+async def _open(guest: Guest, port: int) -> int:
+    before = {line[2] for line in await _lines(guest) if line[0] == "HOST_FORWARD"}
+    await _ask(guest, f"hostfwd_add net0 tcp:127.0.0.1:0-:{port}")
+    for state, _, entry, _, target in await _lines(guest):
+        if state == "HOST_FORWARD" and int(target) == port and entry not in before:
+            return int(entry)
+    raise _silent(guest, port)
+
+
+async def _state(guest: Guest, entry: int, port: int) -> str | None:
+    for state, _, source, _, target in await _lines(guest):
+        if (int(source), int(target)) == (entry, port) and state != "HOST_FORWARD":
+            return state
+    return None
+
+
+async def _lines(guest: Guest) -> list[tuple[str, ...]]:
+    return _LINE.findall(await _ask(guest, "info usernet"))
+
+
+async def _ask(guest: Guest, line: str) -> str:
+    answer: str = await guest.execute("human-monitor-command", {"command-line": line})
+    return answer
+
+
+def _silent(guest: Guest, port: int) -> VmUnresponsiveError:
+    return VmUnresponsiveError(
+        f"nothing answers on port {port} of {guest.name}",
+        why="the guest is not up yet, or runs no such service",
+        remedy=f"look at its console: novacron vm console {guest.name}",
+    )

@@ -1,0 +1,349 @@
+"""One running QEMU as the node sees it: what it does, told by its monitor, and what can be done to it."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import re
+import signal
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.qemu.command_line import AGENT, MONITOR
+from novacron.vm.qemu.forward import open_port
+from novacron.vm.qemu.guest_agent import GuestAgent
+from novacron.vm.qemu.processes import Process, is_running, wait_ended
+from novacron.vm.qemu.qmp import Monitor, QmpError
+
+log = logging.getLogger("novacron.vm")
+
+BEAT = 5.0
+"""Seconds between two questions to a QEMU that says nothing by itself."""
+BEAT_DEADLINE = 3.0
+QUIT_GRACE = 5.0
+"""Seconds QEMU has to write out what it holds and end, before it is killed."""
+KILL_GRACE = 30.0
+"""Seconds a killed process may take to be gone: its memory is given back first."""
+AGAIN = 0.05
+"""Seconds before the first second try to reach a monitor; doubled up to a second."""
+
+_STATES = {
+    "running": "running",
+    "prelaunch": "starting",
+    "inmigrate": "starting",
+    "paused": "paused",
+    "io-error": "paused",
+    "shutdown": "stopping",
+    "guest-panicked": "paused",
+    "finish-migrate": "paused",
+    "postmigrate": "paused",
+    "save-vm": "paused",
+    "restore-vm": "paused",
+}
+
+
+class Guest:
+    """A QEMU process and its monitor. :meth:`attend` runs for as long as the process does.
+
+    Args:
+      directory: where its sockets are.
+      on_change: called when :attr:`state` or :attr:`why` is another one.
+      kill: sends a signal where this process may not.
+    """
+
+    def __init__(
+        self,
+        id: str,
+        name: str,
+        process: Process,
+        directory: Path,
+        on_change: Callable[[Guest], None],
+        kill: Callable[[str, int], Awaitable[None]],
+        *,
+        bridged: bool = False,
+    ) -> None:
+        self.id = id
+        self.name = name
+        self.process = process
+        self.directory = directory
+        self.agent = GuestAgent(directory / AGENT, name)
+        self.state = "starting"
+        self.why = ""
+        self.held = ""
+        """Why the launcher has stopped its process, while it has."""
+        self._status = ""
+        """As QEMU said last."""
+        self.full: str | None = None
+        """Name of the disk that has no space, while that holds the machine up."""
+        self.full_since = 0.0
+        self.bridged = bridged
+        """Whether it is on a network of the host's, where :attr:`addresses` can be reached."""
+        self.stopped_at = 0.0
+        """When it stood still last, by Trio's clock."""
+        self.resumed_at = 0.0
+        self.addresses: list[str] = []
+        """The guest's own, as its agent said last; none on QEMU's own network."""
+        self.shut_down = False
+        """Whether the guest ended itself, as opposed to having been ended."""
+        self.panicked = False
+        self.ended = trio.Event()
+        self.settled = trio.Event()
+        """Set by its keeper once it has drawn the consequences of the end."""
+        self._disks: dict[str, str] = {}
+        """QEMU's name of what a disk writes to, by which it tells of errors, to the disk's name."""
+        self._on_change = on_change
+        self._kill = kill
+        self._monitor: Monitor | None = None
+        self._reached = trio.Event()
+        self.news = trio.Event()
+        """Set by the next event; another one then."""
+
+    # --- Watching ----------------------------------------------------------------------------------
+
+    async def attend(self) -> None:
+        """Keep a connection to the monitor until the process ends."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_connected)
+            await wait_ended(self.process.pid, self.process.started)
+            nursery.cancel_scope.cancel()
+        if self._monitor is not None:
+            self._monitor.close()
+        self.ended.set()
+
+    async def _keep_connected(self) -> None:
+        pause = AGAIN
+        while True:
+            try:
+                monitor = await Monitor.open(self.directory / MONITOR, self._event, BEAT_DEADLINE)
+            except OSError:
+                # Not there yet, or removed: the process lives, so this is no end.
+                if pause > 1.0:
+                    self._set("unresponsive", "its monitor's socket cannot be reached")
+            except VmUnresponsiveError as exc:
+                self._set("unresponsive", exc.why)
+            else:
+                pause = AGAIN
+                await self._use(monitor)
+            await trio.sleep(pause)
+            pause = min(2.0, pause * 2)
+
+    async def _use(self, monitor: Monitor) -> None:
+        async with trio.open_nursery() as nursery:
+
+            @nursery.start_soon
+            async def listen() -> None:
+                await monitor.listen()
+                nursery.cancel_scope.cancel()
+
+            try:
+                try:
+                    await self._confirm(monitor)
+                    self._monitor = monitor
+                    await self.learn_disks()
+                except VmError as exc:
+                    self._set("unresponsive", exc.why or exc.what)
+                    return
+                await self._look(monitor)
+                self._reached.set()
+                while True:
+                    await trio.sleep(BEAT)
+                    await self._look(monitor)
+            finally:
+                self._monitor = None
+                monitor.close()
+
+    async def _confirm(self, monitor: Monitor) -> None:
+        """Check that this QEMU runs the expected machine: a socket may be another's by now."""
+        found = await monitor.execute("query-uuid")
+        if found["UUID"] != self.id:
+            raise VmError(f"the monitor of {self.name} is that of another machine, {found['UUID']}")
+
+    async def _look(self, monitor: Monitor) -> None:
+        try:
+            status = await monitor.execute("query-status", within=BEAT_DEADLINE)
+            if status["status"] == "io-error" and self.full is None:
+                self.full = await self._full_disk(monitor)
+                self.full_since = trio.current_time()
+        except VmUnresponsiveError as exc:
+            if not monitor.closed:
+                self._set("unresponsive", exc.why)
+            return
+        self._take(status["status"])
+
+    def _take(self, status: str) -> None:
+        self._status = status
+        if status == "running":
+            self.full = None
+        why = ""
+        if self.full is not None:
+            why = f"no space left for {self.full}"
+        elif status == "guest-panicked":
+            why = "the guest's kernel panicked"
+        elif status == "io-error":
+            why = "a disk failed"
+        self._set(_STATES.get(status, "paused"), why)
+
+    async def _full_disk(self, monitor: Monitor) -> str | None:
+        for block in await monitor.execute("query-block"):
+            if block.get("io-status") == "nospace":
+                return _disk_name(block)
+        return None
+
+    async def learn_disks(self) -> None:
+        """To be called after its disks, or the files that they write to, became others."""
+        self._disks = {
+            block["inserted"]["node-name"]: _disk_name(block)
+            for block in await self.execute("query-block")
+            if block.get("inserted")
+        }
+
+    def _event(self, name: str, data: JsonObject) -> None:
+        match name:
+            case "STOP":
+                self.stopped_at = trio.current_time()
+                if self.full is None:
+                    self._set("paused", "")
+            case "RESUME":
+                self.resumed_at = trio.current_time()
+                self._take("running")
+            case "BLOCK_IO_ERROR" if data.get("action") == "stop" and data.get("nospace"):
+                self.full = self._disks.get(str(data.get("node-name")), "a disk")
+                self.full_since = trio.current_time()
+                self._take("io-error")
+            case "SHUTDOWN":
+                self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
+                self._set("stopping", "")
+            case "GUEST_PANICKED":
+                self.panicked = True
+        self.news.set()
+        self.news = trio.Event()
+
+    def hold(self, why: str) -> None:
+        """The launcher has stopped its process, and says *why*; empty: it goes on."""
+        self.held = why
+        self._take(self._status)
+
+    def _set(self, state: str, why: str) -> None:
+        if self.held:
+            state, why = "paused", self.held
+        if (state, why) != (self.state, self.why):
+            self.state, self.why = state, why
+            self._on_change(self)
+
+    @property
+    def started_at(self) -> float:
+        """Seconds since the epoch."""
+        ticks = os.sysconf("SC_CLK_TCK")
+        return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + self.process.started / ticks
+
+    # --- Asking and telling --------------------------------------------------------------------
+
+    async def reached(self, within: float) -> None:
+        """Return once its monitor has answered, or it has ended.
+
+        Raises VmUnresponsiveError: neither in time.
+        """
+        with trio.move_on_after(within):
+            async with trio.open_nursery() as nursery:
+                for event in (self._reached, self.ended):
+                    nursery.start_soon(_cancel_after, event, nursery.cancel_scope)
+            return
+        raise VmUnresponsiveError(
+            f"QEMU of {self.name} does not answer", why=f"it had {within:g} s"
+        )
+
+    async def execute(
+        self, command: str, arguments: Mapping[str, Any] | None = None, **options: Any
+    ) -> Any:
+        """See :meth:`Monitor.execute`."""
+        if self._monitor is None:
+            raise VmUnresponsiveError(
+                f"cannot reach QEMU of {self.name}",
+                why=self.why or f"it is {self.state}",
+                remedy="`novacron vm stop --force` ends it",
+            )
+        return await self._monitor.execute(command, arguments, **options)
+
+    async def port(self, port: int) -> trio.SocketStream:
+        """A connection to a TCP port of the guest. Raises VmUnresponsiveError."""
+        return await open_port(self, port, self.addresses)
+
+    async def pause(self) -> None:
+        await self.execute("stop")
+        self._set("paused", "")
+
+    async def resume(self) -> None:
+        """Raises VmConflictError: QEMU refuses, and says why."""
+        try:
+            await self.execute("cont")
+        except QmpError as exc:
+            raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
+
+    async def ask_to_shut_down(self) -> None:
+        """By its power button and, where it has one, its agent: guests differ in what they heed."""
+        if self.state == "paused":
+            # It could not hear.
+            await self.resume()
+        await self.execute("system_powerdown")
+        with contextlib.suppress(VmError):
+            await self.agent.shut_down()
+
+    async def end(self) -> None:
+        """End the process now, with its disks written out if QEMU still can.
+
+        Raises VmUnresponsiveError: even the kernel cannot end it, as when its disk hangs.
+        """
+        if not self.held:
+            # One that was stopped by a signal can neither write out nor end.
+            await self._signal(signal.SIGCONT)
+        if self._monitor is not None and not self.held:
+            with contextlib.suppress(VmError):
+                await self.execute("quit", within=QUIT_GRACE)
+            with trio.move_on_after(QUIT_GRACE):
+                await self.ended.wait()
+                return
+        await self._signal(signal.SIGKILL)
+        with trio.move_on_after(KILL_GRACE):
+            await self.ended.wait()
+            return
+        raise VmUnresponsiveError(
+            f"{self.name} does not end",
+            why=f"its process {self.process.pid} was killed and is still there",
+            remedy="look for a disk or a network file system that hangs",
+        )
+
+    async def kill(self) -> None:
+        """Without a chance to write anything any more."""
+        await self._signal(signal.SIGKILL)
+
+    async def _signal(self, number: signal.Signals) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            descriptor = os.pidfd_open(self.process.pid)
+            try:
+                # Looked at through the descriptor's lifetime, so that no other process is hit.
+                if is_running(self.process.pid, self.process.started):
+                    signal.pidfd_send_signal(descriptor, number)
+            except PermissionError:
+                # QEMU runs as another user than this node; the launcher may.
+                with contextlib.suppress(VmError):
+                    await self._kill(self.id, number)
+            finally:
+                os.close(descriptor)
+
+
+def _disk_name(block: JsonObject) -> str:
+    """The disk's name for an entry of query-block: its device lies at ``/machine/peripheral/device-NAME``."""
+    found = re.search(r"device-([^/]+)", block.get("qdev", ""))
+    return found[1] if found else "a disk"
+
+
+async def _cancel_after(event: trio.Event, scope: trio.CancelScope) -> None:
+    await event.wait()
+    scope.cancel()

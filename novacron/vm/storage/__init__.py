@@ -1,0 +1,1 @@
+"""Pools, images and disk files. Nothing here needs a running guest."""

@@ -1,0 +1,59 @@
+"""Where an image holds what: a small file beside it. Pages of a moving guest that are in an image which
+the other node has as well are found by it, and not sent."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+
+from novacron.dwcp import guest_memory
+from novacron.vm.description import Image
+from novacron.vm.storage import nbd, qemu_img
+from novacron.vm.storage.images import image_file, index_file
+from novacron.vm.storage.pools import Pool, publish
+
+EXPORT = "image/0"
+MAGIC = b"NCPAGES1"
+NICE = 19
+
+
+def exists(pool: Pool, image: Image) -> bool:
+    """Whether there is one that this release reads. Blocks."""
+    try:
+        with open(pool.place(index_file(image.id)), "rb") as file:
+            return file.read(len(MAGIC)) == MAGIC
+    except FileNotFoundError:
+        return False
+
+
+async def remove(pool: Pool, image: Image) -> None:
+    place = pool.place(index_file(image.id))
+    await trio.to_thread.run_sync(lambda: place.unlink(missing_ok=True))
+
+
+async def make(pool: Pool, image: Image) -> None:
+    """Read all of *image*, with what no other program wants of the processors.
+
+    Raises:
+      VmError, NativeError: it cannot be read here.
+    """
+    what = f"look at what {image.name} holds"
+    path = pool.place(image_file(image))
+    ranges = await qemu_img.data(path, image.format, what=what)
+    place = pool.new_place()
+    options = ["--read-only", f"--format={image.format}", f"--export-name={EXPORT}"]
+    try:
+        async with (
+            nbd.served(str(path), options, what, NICE) as server,
+            await trio.open_file(place, "xb") as file,
+        ):
+            await guest_memory.index(server, ranges, file.fileno())
+        await trio.to_thread.run_sync(_publish, pool, place, index_file(image.id))
+    finally:
+        place.unlink(missing_ok=True)
+
+
+def _publish(pool: Pool, place: Path, file: str) -> None:
+    # Another node that mounts the pool may have been as quick.
+    publish(pool, place, file, written=False, replace=True)

@@ -1,0 +1,205 @@
+"""Disks as QEMU exports them by NBD: a client for one request at a time, and qemu-nbd as a child."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import socket
+import struct
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.record import Record
+from novacron.units import GIB, MIB
+from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.storage import qemu_img
+
+ALLOCATION: Final = "base:allocation"
+ZERO: Final = 2
+"""Flag of an extent in the context :data:`ALLOCATION`."""
+BITMAP: Final = "qemu:dirty-bitmap:"
+DIRTY: Final = 1
+"""Flag of an extent in the context of a bitmap."""
+LONGEST: Final = GIB
+"""Bytes that one request may concern, where it carries none."""
+PATIENCE: Final = 120.0
+"""Seconds for one request."""
+START_DEADLINE: Final = 30.0
+AGAIN: Final = 0.02
+
+_GREETING: Final = struct.Struct(">8s8sH")
+_OPTION: Final = struct.Struct(">8sII")
+_OPTION_REPLY: Final = struct.Struct(">QIII")
+_REQUEST: Final = struct.Struct(">IHHQQI")
+_REPLY: Final = struct.Struct(">IHHQ")
+_REQUEST_MAGIC, _SIMPLE_MAGIC = 0x25609513, 0x67446698
+_FIXED_NEWSTYLE, _ACKNOWLEDGED, _REFUSED = 1, 1, 1 << 31
+_GO, _STRUCTURED, _SET_CONTEXT = 7, 8, 10
+_READ, _WRITE, _FLUSH, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 6, 7
+_UNFRAGMENTED, _LAST_CHUNK, _ERROR_CHUNK = 4, 1, 1 << 15
+
+
+class Extent(Record):
+    offset: int
+    length: int
+    flags: int
+
+
+class Export:
+    """One disk. Methods raise VmError where the server refuses, trio.BrokenResourceError where it is gone, and
+    trio.TooSlowError; it is of no use after that."""
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+
+    @classmethod
+    async def open(cls, stream: trio.abc.Stream, name: str, context: str = ALLOCATION) -> Export:
+        """*context*: what :meth:`extents` tells of."""
+        export = cls(stream)
+        with trio.fail_after(PATIENCE):
+            await receive_exactly(stream, _GREETING.size)
+            await stream.send_all(_FIXED_NEWSTYLE.to_bytes(4))
+            await export._option(_STRUCTURED, b"")
+            await export._option(_SET_CONTEXT, _counted(name) + (1).to_bytes(4) + _counted(context))
+            await export._option(_GO, _counted(name) + bytes(2))
+        return export
+
+    async def read(self, offset: int, length: int) -> memoryview:
+        # Before the data the server repeats the offset.
+        return memoryview(await self._ask(_READ, offset, length, flags=_UNFRAGMENTED))[8:]
+
+    async def write(self, offset: int, data: bytes) -> None:
+        await self._ask(_WRITE, offset, len(data), data)
+
+    async def zero(self, offset: int, length: int) -> None:
+        await self._ask(_WRITE_ZEROES, offset, length)
+
+    async def flush(self) -> None:
+        await self._ask(_FLUSH, 0, 0)
+
+    async def extents(self, offset: int, length: int) -> list[Extent]:
+        """Those that make up a range of :data:`LONGEST` bytes at most."""
+        found = []
+        end = offset + length
+        while offset < end:
+            said = await self._ask(_BLOCK_STATUS, offset, end - offset)
+            for size, flags in struct.iter_unpack(">II", said[4:]):
+                found.append(Extent(offset, min(size, end - offset), flags))
+                offset += size
+        return found
+
+    async def _option(self, option: int, data: bytes) -> None:
+        await self._stream.send_all(_OPTION.pack(b"IHAVEOPT", option, len(data)) + data)
+        kind = 0
+        while kind != _ACKNOWLEDGED:
+            head = await receive_exactly(self._stream, _OPTION_REPLY.size)
+            _, _, kind, length = _OPTION_REPLY.unpack(head)
+            said = await receive_exactly(self._stream, length)
+            if kind & _REFUSED:
+                raise _refusal(said.decode(errors="replace"))
+
+    async def _ask(
+        self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
+    ) -> bytes:
+        stream, found = self._stream, b""
+        with trio.fail_after(PATIENCE):
+            head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
+            await stream.send_all(head + data)
+            while True:
+                magic, marks, kind, _ = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
+                if magic == _SIMPLE_MAGIC:
+                    # Where a chunk has its kind, a simple reply has the number of its error.
+                    if kind:
+                        raise _refusal(os.strerror(kind))
+                    return found
+                size = int.from_bytes(await receive_exactly(stream, 4))
+                said = await receive_exactly(stream, size)
+                if kind & _ERROR_CHUNK:
+                    raise _refusal(os.strerror(int.from_bytes(said[:4])))
+                found = said or found
+                if marks & _LAST_CHUNK:
+                    return found
+
+
+def _counted(text: str) -> bytes:
+    return len(text.encode()).to_bytes(4) + text.encode()
+
+
+def _refusal(why: str) -> VmError:
+    return VmError("QEMU cannot read or write a disk", why=why, remedy="look at its pool")
+
+
+async def receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes:
+    """Raises trio.BrokenResourceError: the stream ended before."""
+    pieces = []
+    while count:
+        piece = await stream.receive_some(min(count, MIB))
+        if not piece:
+            raise trio.BrokenResourceError("the other end has hung up")
+        pieces.append(piece)
+        count -= len(piece)
+    return b"".join(pieces)
+
+
+@contextlib.asynccontextmanager
+async def opened(file: str, *options: str, what: str) -> AsyncIterator[Export]:
+    """The qcow2 *file*. What was written and not flushed by the end may be lost."""
+    async with served(file, ["--format=qcow2", *options], what) as server:
+        yield await Export.open(trio.SocketStream(trio.socket.from_stdlib_socket(server)), "")
+
+
+@contextlib.asynccontextmanager
+async def served(
+    file: str, options: Sequence[str], what: str, nice: int = 0
+) -> AsyncIterator[socket.socket]:
+    """A connection to an NBD server of *file*."""
+    program = shutil.which(qemu_img.SERVER)
+    if program is None:
+        raise VmUnavailableError(
+            f"cannot {what}", why=f"there is no {qemu_img.SERVER} on this host"
+        )
+    # In a directory of its own: a socket's address has room for a short path alone.
+    with tempfile.TemporaryDirectory(prefix="novacron-") as folder:
+        place = Path(folder) / "nbd"
+        process = await trio.lowlevel.open_process(
+            [program, *options, f"--socket={place}", file],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            env=qemu_img.environment(),
+        )
+        try:
+            if nice:
+                os.setpriority(os.PRIO_PROCESS, process.pid, nice)
+            with socket.socket(socket.AF_UNIX) as server:
+                if not await _connect(server, place, process):
+                    why = f"{qemu_img.SERVER} did not start"
+                    raise VmUnavailableError(f"cannot {what}", why=why)
+                try:
+                    yield server
+                except trio.BrokenResourceError as exc:
+                    with trio.move_on_after(10 * AGAIN):
+                        why = f"{qemu_img.SERVER} ended with {await process.wait()}"
+                        raise VmUnavailableError(f"cannot {what}", why=why) from exc
+                    raise
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            with trio.CancelScope(shield=True):
+                await process.wait()
+
+
+async def _connect(server: socket.socket, place: Path, process: trio.Process) -> bool:
+    with trio.move_on_after(START_DEADLINE):
+        while process.poll() is None:
+            with contextlib.suppress(FileNotFoundError, ConnectionRefusedError):
+                server.connect(str(place))
+                return True
+            await trio.sleep(AGAIN)
+    return False

@@ -1,0 +1,37 @@
+"""Keeping new machines away from a host."""
+
+import time
+
+import pytest
+
+from novacron.config.schema import VmSettings
+from novacron.database.host_records import HostRecords
+from novacron.orchestration.machines.admission import Admission
+from novacron.vm.errors import VmConflictError
+
+
+async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_directory, monkeypatch):
+    async def started():
+        records = HostRecords(data_directory.root / "state.db", data_directory)
+        await records.open()
+        admission = Admission(VmSettings(), records)
+        await admission.open()
+        return records, admission
+
+    records, admission = await started()
+    until = time.time() + 3600
+    await admission.cordon("new disks", until)
+    await records.close()
+    records, admission = await started()
+    with pytest.raises(VmConflictError) as caught:
+        admission.check_cordon("web")
+    assert caught.value.why.startswith("it is cordoned until 2")
+    assert caught.value.why.endswith(": new disks")
+    assert admission.view([])["until"] == until
+    monkeypatch.setattr(time, "time", lambda: until)
+    admission.check_cordon("web")
+    assert admission.view([])["cordoned"] is False
+    await admission.cordon("for good")
+    with pytest.raises(VmConflictError, match="cannot put web on this node"):
+        admission.check_cordon("web")
+    await records.close()

@@ -1,0 +1,149 @@
+"""Disks come and go while their machine runs, and are there after a restart."""
+
+import pytest
+import trio
+
+from novacron.orchestration.requests import (
+    AddDisk,
+    DeleteSnapshot,
+    OfVm,
+    RemoveDisk,
+    ResizeDisk,
+    RestoreSnapshot,
+    StopVm,
+    TakeSnapshot,
+)
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.live import hot_plug
+from tests.orchestration.hosts import (
+    MIB,
+    answering,
+    boot,
+    boot_with_disk,
+    create,
+    ended,
+    failure,
+    layers,
+    shell,
+    state,
+    until,
+)
+
+
+async def add(parts, name, size=32 * MIB, **more):
+    wanted = AddDisk(vm="web", name=name, size_bytes=size, **more)
+    return await ended(parts, await parts.machines.add_disk(wanted, "test"))
+
+
+async def resize(parts, disk, size):
+    wanted = ResizeDisk(vm="web", disk=disk, size_bytes=size)
+    return await ended(parts, await parts.machines.resize_disk(wanted, "test"))
+
+
+async def remove(parts, disk):
+    wanted = RemoveDisk(vm="web", disk=disk)
+    return await ended(parts, await parts.machines.remove_disk(wanted, "test"))
+
+
+async def has(parts, **wanted):
+    """Wait until the guest has found that it has these disks, with their sizes in MiB."""
+    with trio.fail_after(60):
+        while await disks(parts) != wanted:
+            await trio.sleep(0.1)
+
+
+async def disks(parts):
+    """Size in MiB of each disk that the guest has, by its serial number."""
+    said = await shell(
+        parts, "for d in /sys/block/vd*; do echo $(cat $d/serial) $(($(cat $d/size) / 2048)); done"
+    )
+    return {name: int(size) for name, size in map(str.split, said.splitlines()) if name != "seed"}
+
+
+async def test_a_running_machine_gets_larger_and_more_disks_and_gives_them_back(host):
+    async with host.running() as parts:
+        await boot_with_disk(parts)
+        await add(parts, "data")
+        await has(parts, root=64, data=32)
+        await resize(parts, "data", 48 * MIB)
+        await resize(parts, "root", 65 * MIB - 5)
+        await has(parts, root=65, data=48)
+        await shell(
+            parts, "mke2fs /dev/vdc; mkdir /data; mount /dev/vdc /data; echo x >/data/x; sync"
+        )
+
+        # A snapshot knows the disk, also when it is removed, and brings it back.
+        taken = await parts.machines.snapshot(TakeSnapshot(vm="web", name="both"), "test")
+        await ended(parts, taken)
+        await shell(parts, "umount /data")
+        await remove(parts, "data")
+        await has(parts, root=65)
+        await add(parts, "data", 16 * MIB)
+        await has(parts, root=65, data=16)
+        restored = RestoreSnapshot(vm="web", snapshot="both")
+        await ended(parts, await parts.machines.restore(restored, "test"))
+        assert await shell(parts, "echo 3 >/proc/sys/vm/drop_caches; cat /data/x") == "x"
+        deleted = DeleteSnapshot(vm="web", snapshot="both")
+        await ended(parts, await parts.machines.delete_snapshot(deleted, "test"))
+        await resize(parts, "data", 64 * MIB)
+
+        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        await answering(parts)
+        await has(parts, root=65, data=64)
+        assert len(layers(parts)) == 2
+
+
+async def test_a_stopped_machine_has_them_at_its_next_start(host):
+    async with host.running() as parts:
+        await create(parts, "web", start=False)
+        await add(parts, "data")
+        await resize(parts, "data", 40 * MIB)
+        await add(parts, "more")
+        await remove(parts, "more")
+        await until(lambda: layers(parts) == ["data.qcow2", "root.qcow2"])
+        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        assert state(parts, "web")["state"] == "running"
+
+
+async def test_a_guest_that_does_not_let_go_keeps_its_disk(host, monkeypatch):
+    async with host.running() as parts:
+        await boot(parts, disk_bytes=MIB)
+        await add(parts, "data")
+        await parts.machines.pause(OfVm(vm="web"))
+        wanted = RemoveDisk(vm="web", disk="data")
+        with monkeypatch.context() as patched:
+            patched.setattr(hot_plug, "RELEASE", 1.0)
+            error = await failure(parts, await parts.machines.remove_disk(wanted, "test"))
+        assert error["what"] == "web does not let its disk data go"
+        assert [disk.name for disk in parts.inventory.machine("web").disks][-1] == "data"
+        await parts.machines.resume(OfVm(vm="web"))
+        await remove(parts, "data")
+        await has(parts, root=1)
+
+
+async def test_what_cannot_be_is_refused_with_a_remedy(host, tmp_path):
+    place = tmp_path / "other"
+    place.mkdir()
+    async with host.running(pools={"other": str(place)}) as parts:
+        await create(parts, "web")
+        await add(parts, "big", 4 * MIB)
+        with pytest.raises(VmConflictError, match="web has a disk root already"):
+            await add(parts, "root")
+        with pytest.raises(VmInvalidError, match="serial number of up to 20 characters"):
+            await add(parts, "a-name-of-more-than-20-letters")
+        with pytest.raises(VmInvalidError, match="cannot make a disk smaller"):
+            await resize(parts, "big", MIB)
+        with pytest.raises(VmInvalidError, match="has 1 MiB already"):
+            await resize(parts, "root", MIB)
+        with pytest.raises(VmNotFoundError, match="Did you mean root"):
+            await resize(parts, "rot", MIB)
+        with pytest.raises(VmConflictError, match="it starts from there"):
+            await remove(parts, "root")
+        wanted = AddDisk(vm="web", name="data", size_bytes=MIB, pool="other")
+        error = await failure(parts, await parts.machines.add_disk(wanted, "test"))
+        assert "stop it first" in error["remedy"]
+        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+        await add(parts, "data", pool="other")
+        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        await add(parts, "more", pool="other")

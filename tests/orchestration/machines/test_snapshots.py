@@ -1,0 +1,262 @@
+"""Machines go back to what they were, in memory and on disk, and nothing that fails costs them either."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from novacron.orchestration.requests import (
+    DeleteSnapshot,
+    EditVm,
+    OfVm,
+    RestoreSnapshot,
+    StopVm,
+    TakeSnapshot,
+)
+from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.live import saved_memory
+from tests.orchestration.hosts import (
+    MIB,
+    answering,
+    boot_with_disk,
+    create,
+    ended,
+    failure,
+    layers,
+    restore,
+    shell,
+    state,
+    take,
+    until,
+)
+from tests.sampling import share
+
+
+async def delete(parts, name):
+    wanted = DeleteSnapshot(vm="web", snapshot=name)
+    return await ended(parts, await parts.machines.delete_snapshot(wanted, "test"))
+
+
+def snapshots(parts):
+    return [snapshot.name for snapshot in parts.inventory.machine("web").snapshots]
+
+
+async def write(parts, text):
+    """To the guest's memory and to its disk."""
+    await shell(parts, f"echo {text} >/tmp/memory; echo {text} >/mnt/disk; sync")
+
+
+async def read(parts):
+    """What memory and disk hold; the latter past the guest's own cache."""
+    said = await shell(parts, "echo 3 >/proc/sys/vm/drop_caches; cat /tmp/memory /mnt/disk")
+    return said.split()
+
+
+async def idle(parts):
+    await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
+
+
+async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
+    async with host.running() as parts:
+        await boot_with_disk(parts)
+        await shell(parts, "memory fill 32; memory dirty 500")
+        await write(parts, "one")
+        result = await take(parts, "first")
+        assert result["memory_bytes"] > 32 * MIB
+        assert result["paused_seconds"] > 0
+        assert state(parts, "web")["state"] == "running"
+        await write(parts, "two")
+        await take(parts, "second")
+        await write(parts, "three")
+        assert layers(parts) == ["root.1.qcow2", "root.2.qcow2", "root.qcow2"]
+
+        for name, text in (("first", "one"), ("second", "two"), ("first", "one")):
+            await restore(parts, name)
+            assert await read(parts) == [text, text]
+            assert (await shell(parts, "memory check")).startswith("good")
+            await write(parts, "lost")
+        await idle(parts)
+        # What was written after a restore is gone with the next one; what the snapshots need is there.
+        assert len(layers(parts)) == 3
+        shown = (await parts.machines.view("web"))["snapshots"]
+        assert [(one["name"], one["current"]) for one in shown] == [
+            ("first", True),
+            ("second", False),
+        ]
+
+        await delete(parts, "first")
+        assert await read(parts) == ["lost", "lost"]
+        await restore(parts, "second")
+        assert await read(parts) == ["two", "two"]
+        await delete(parts, "second")
+        assert len(layers(parts)) == 1
+        await write(parts, "four")
+        assert await read(parts) == ["four", "four"]
+        assert not list(
+            parts.hypervisor.machine_directory(parts.inventory.machine("web")).glob("*.memory")
+        )
+
+        # From the record alone it starts with all of that.
+        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        await answering(parts)
+        assert await shell(parts, "mkdir -p /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "four"
+
+
+async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(host):
+    async with host.running() as parts:
+        await boot_with_disk(parts)
+        await write(parts, "one")
+        await parts.machines.pause(OfVm(vm="web"))
+        assert (await take(parts, "first"))["paused_seconds"] == 0
+        await take(parts, "second")
+        assert state(parts, "web")["state"] == "paused"
+        await delete(parts, "first")
+        assert state(parts, "web")["state"] == "paused"
+        await parts.machines.resume(OfVm(vm="web"))
+        assert await read(parts) == ["one", "one"]
+        await delete(parts, "second")
+
+        assert (await take(parts, "disks", memory=False))["memory_bytes"] == 0
+        await write(parts, "two")
+        await restore(parts, "disks")
+        await answering(parts)
+        assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "one"
+        assert await shell(parts, "ls /tmp") == ""
+
+        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+        await take(parts, "stopped")
+        await restore(parts, "disks")
+        await delete(parts, "stopped")
+        await delete(parts, "disks")
+        assert state(parts, "web")["state"] == "stopped"
+        assert len(layers(parts)) == 1
+
+
+async def test_it_returns_with_the_memory_and_processors_it_had(host):
+    async with host.running() as parts:
+        await create(parts, "web", cpus=1)
+        # Changed in the description alone: QEMU goes on with what it has.
+        await parts.machines.edit(EditVm(vm="web", cpus=2))
+        await take(parts, "first")
+        edited = EditVm(vm="web", memory_bytes=128 * MIB, cpus=2, restart="always")
+        await parts.machines.edit(edited)
+        await restore(parts, "first")
+        machine = parts.inventory.machine("web")
+        assert (machine.cpus, machine.memory_bytes, machine.restart) == (1, 64 * MIB, "always")
+        assert state(parts, "web")["state"] == "running"
+
+
+async def test_what_cannot_be_kept_or_found_is_refused_at_once(host):
+    async with host.running() as parts:
+        await create(parts, "web", start=False)
+        await take(parts, "first")
+        with pytest.raises(VmConflictError, match="web has a snapshot first already"):
+            await take(parts, "First")
+        with pytest.raises(VmNotFoundError, match="Did you mean first"):
+            await restore(parts, "frist")
+        with pytest.raises(VmNotFoundError):
+            await delete(parts, "other")
+
+
+async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeypatch):
+    async with host.running() as parts:
+        await boot_with_disk(parts)
+        await write(parts, "one")
+
+        async def full(*_):
+            raise OSError(28, "No space left on device")
+
+        with monkeypatch.context() as patched:
+            patched.setattr(saved_memory, "_until", full)
+            wanted = TakeSnapshot(vm="web", name="first")
+            await failure(parts, await parts.machines.snapshot(wanted, "test"))
+        assert snapshots(parts) == []
+        assert layers(parts) == ["root.qcow2"]
+        assert await read(parts) == ["one", "one"]
+
+        # One whose QEMU dies is started again with all that it wrote.
+        async def dies(guest, *_):
+            os.kill(guest.process.pid, signal.SIGKILL)
+            await guest.ended.wait()
+            raise OSError
+
+        with monkeypatch.context() as patched:
+            patched.setattr(saved_memory, "_until", dies)
+            await failure(parts, await parts.machines.snapshot(wanted, "test"))
+        await until(lambda: state(parts, "web")["state"] == "running")
+        await answering(parts)
+        assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "one"
+        assert len(layers(parts)) == 1
+
+        # A saved memory that is damaged: it starts again from the disks that it had.
+        await take(parts, "first")
+        await write(parts, "two")
+        machine = parts.inventory.machine("web")
+        memory = parts.pools.get("local").place(machine.snapshots[0].memory)
+        os.truncate(memory, 10 * MIB)
+        wanted = RestoreSnapshot(vm="web", snapshot="first")
+        error = await failure(parts, await parts.machines.restore(wanted, "test"))
+        assert "cannot take up the saved memory of web" in error["what"]
+        await idle(parts)
+        await answering(parts)
+        assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "two"
+        assert parts.inventory.machine("web").disks == machine.disks
+
+
+def die(host, kind, moment, **arguments):
+    """Have a run of the node end by kill -9 at *moment* of a task."""
+    command = [sys.executable, "-m", "tests.orchestration.dying_node", str(host.root), kind]
+    done = subprocess.run(
+        [*command, json.dumps(arguments), moment], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == -signal.SIGKILL, done.stdout + done.stderr
+
+
+TAKING = ("2", "3", "migrate", "-transaction", "transaction", "migrate-continue", "-cont", "cont")
+RESTORING = ("3", "quit", "4", "-migrate-incoming", "migrate-incoming", "cont", "5")
+
+
+async def test_a_node_that_is_killed_while_it_takes_or_restores_a_snapshot_costs_nothing(host):
+    async with host.running() as parts:
+        machine = await boot_with_disk(parts)
+        await shell(parts, "memory fill 32; memory dirty 500")
+        pid = state(parts, "web")["pid"]
+    for moment in share(TAKING, 3, 1):
+        async with host.running() as parts:
+            await answering(parts)
+            await write(parts, f"before{moment}")
+        die(
+            host, "vm.snapshot", moment, id=machine.id, snapshot=f"s{moment}", name="x", memory=True
+        )
+        async with host.running() as parts:
+            await until(lambda: state(parts, "web")["state"] == "running", moment)
+            await idle(parts)
+            # The task was taken back, then run again.
+            assert snapshots(parts) == ["x"], moment
+            assert await read(parts) == [f"before{moment}"] * 2
+            await delete(parts, "x")
+            assert len(layers(parts)) == 1, moment
+            assert (await shell(parts, "memory check")).startswith("good")
+            assert state(parts, "web")["pid"] == pid
+
+    # A restore is done when the node is back.
+    async with host.running() as parts:
+        await answering(parts)
+        await write(parts, "kept")
+        await take(parts, "first")
+        snapshot = parts.inventory.machine("web").snapshots[0].id
+    for moment in share(RESTORING, 3, 1):
+        async with host.running() as parts:
+            await until(lambda: state(parts, "web")["state"] == "running", moment)
+            await answering(parts)
+            await write(parts, "lost")
+        die(host, "vm.restore", moment, id=machine.id, snapshot=snapshot)
+        async with host.running() as parts:
+            await idle(parts)
+            assert state(parts, "web")["state"] == "running", moment
+            assert await read(parts) == ["kept", "kept"], moment
+            assert len(layers(parts)) == 2, moment

@@ -1,0 +1,92 @@
+"""Before anything moves an operator sees whether it fits, part by part, and how long it takes."""
+
+import pytest
+
+from novacron.dwcp.pba.outlook import Band
+from novacron.orchestration.migration.forecast import BEGIN, SWITCH, Load, duration, forecast
+from novacron.orchestration.requests import MigrateVm
+from novacron.vm.errors import VmConflictError
+from tests.orchestration.hosts import MIB, boot_with_disk, create, ended, shell, state
+
+
+def wrong(plan):
+    return {check["part"]: check for check in plan["checks"] if not check["fits"]}
+
+
+async def test_a_busy_guest_is_measured(hosts):
+    async with hosts[0].running() as a, hosts[1].running():
+        await boot_with_disk(a)
+        await shell(
+            a, "memory fill 32; memory dirty 2000; dd if=/dev/urandom of=/mnt/x bs=1M count=8; sync"
+        )
+        plan = await a.migration.foresee(MigrateVm(vm="web", to="b"))
+        assert plan["fits"]
+        assert [check["part"] for check in plan["checks"]] == [
+            "node",
+            "processor",
+            "memory",
+            "disks",
+            "network",
+        ]
+        assert 32 * MIB < plan["memory_bytes"] < 256 * MIB
+        assert 8 * MIB < plan["disk_bytes"] < 64 * MIB
+        assert plan["written_bytes_per_second"] > MIB
+        assert plan["link_bytes_per_second"] > plan["written_bytes_per_second"]
+        assert 0 < plan["seconds_low"] < plan["seconds"]
+        assert plan["downtime_seconds"] > 0
+        slow = await a.migration.foresee(MigrateVm(vm="web", to="b", limit_bps=MIB // 16))
+        assert slow["seconds"] is None
+
+
+async def test_everything_that_does_not_fit_is_named_at_once(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        b.admission.memory_limit = 32 * MIB
+        await b.admission.cordon("new disks")
+        plan = await a.migration.foresee(MigrateVm(vm="web", to="b"))
+        assert not plan["fits"]
+        assert wrong(plan).keys() == {"node", "memory"}
+        assert "new disks" in wrong(plan)["node"]["why"]
+        assert plan["seconds"] is None
+
+
+async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", start=False)
+        await create(a, "db")
+        b.admission.memory_limit = a.admission.memory_limit = 64 * MIB
+        await create(b, "own")
+        plan = await a.migration.foresee(MigrateVm(vm="db", to="b", offline=True))
+        assert wrong(plan).keys() == {"memory"}
+        assert (await a.migration.foresee(MigrateVm(vm="web", to="b")))["fits"]
+        with pytest.raises(VmConflictError, match="web cannot be on b in"):
+            await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=0.1), "test")
+        task = await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=3600), "test")
+        await ended(a, task)
+        promise = (await a.tasks.ended(task.id)).result["promise"]
+        assert promise["promised"]
+        assert 0 < promise["early_seconds"] < 3600
+        assert state(b, "web")["state"] == "stopped"
+
+
+@pytest.mark.parametrize(
+    ("memory", "written", "seconds", "downtime"),
+    [
+        (0, 0, 1, 0),
+        (1000, 0, 11, SWITCH),
+        (1000, 50, 21, 0.1 + SWITCH),
+        (1000, 100, None, 0.4 + SWITCH),
+    ],
+)
+def test_what_is_written_meanwhile_is_sent_again(memory, written, seconds, downtime):
+    found = forecast(memory, 0, 100, written, 0.4)
+    assert found.seconds == (None if seconds is None else seconds - 1 + BEGIN)
+    assert found.downtime_seconds == pytest.approx(downtime)
+
+
+def test_a_range_follows_the_link_the_packed_memory_and_the_limit():
+    load, link = Load(files=1000, memory=4000, packed=1000), Band(50, 100, 200)
+    low, likely, high = duration(load, link)
+    assert low < 10 < 20 < likely < 22 < 40 < high
+    assert duration(load, link, limit=10)[1] == pytest.approx(likely + 90)
+    assert duration(load, link, written=300)[2] is None

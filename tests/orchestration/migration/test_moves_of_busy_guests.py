@@ -1,0 +1,22 @@
+"""A guest that writes faster than its link carries moves all the same."""
+
+from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.tasks.queue import ENDED
+from tests.orchestration.hosts import MIB, boot, ended, shell
+
+
+async def test_it_is_slowed_down_until_it_has_moved(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await boot(a, memory_bytes=128 * MIB)
+        # Whole pages, so that no difference is smaller than the page.
+        await shell(a, "memory fill 16 random; memory dirty 20000 512")
+        wanted = MigrateVm(vm="web", to="b", limit_bps=15 * MIB, max_downtime=0.1)
+        task = await a.migration.migrate(wanted, "test")
+        texts = set()
+        view = a.tasks.view(task.id)
+        while view["state"] not in ENDED:
+            view = await a.tasks.watch(task.id, view["version"], 5)
+            texts.add(view["progress"]["text"])
+        await ended(a, task)
+        assert any("slowed down by" in text for text in texts), texts
+        assert (await shell(b, "memory check")).startswith("good")

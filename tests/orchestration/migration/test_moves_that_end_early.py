@@ -1,0 +1,80 @@
+"""A move may be refused or cancelled at any step: the machine runs on, nothing is left, and it can move then."""
+
+import contextlib
+
+import pytest
+import trio
+
+from novacron.orchestration.migration import source
+from novacron.orchestration.requests import DrainNode, MigrateVm
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from tests.orchestration.hosts import create, ended, until
+from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        ("vm.offer", "answer"),
+        ("vm.prepare", "answer"),
+        ("vm.disk", "stream"),
+        ("vm.memory", "stream"),
+        ("vm.take", "request"),
+        ("vm.take", "answer"),
+    ],
+)
+async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
+    board = hosts[0].peers.board
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        reached = trio.Event()
+
+        def look(*place):
+            if place == step:
+                reached.set()
+
+        board.passing = look
+        task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+        if step[0] == "vm.offer":
+            # The first one asks whether it could.
+            reached = trio.Event()
+        with trio.fail_after(60):
+            await reached.wait()
+        with contextlib.suppress(VmConflictError):
+            await a.tasks.cancel(task.id)
+        await until(lambda: not (a.tasks.list("active") or b.tasks.list("active")), "the end")
+        there = await runs(b)
+        assert await runs(a) != there
+        here, name, other = (b, "a", a) if there else (a, "b", b)
+        await until(lambda: nothing_is_left(other), "the end of what was prepared")
+        await move(here, name)
+
+
+async def test_a_processor_that_lacks_what_the_guest_saw_is_named_before_anything_is_sent(
+    hosts, monkeypatch
+):
+    async def nothing(guest):
+        return set()
+
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        # Emulation lacks some of what this one has. As if it ran on a host that has it all:
+        await create(a, "web", cpu_model="Skylake-Client")
+        monkeypatch.setattr(source, "missing_features", nothing)
+        with pytest.raises(VmUnavailableError, match=r"lack what web may use: CPUID 0x"):
+            await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+        assert not b.tasks.list()
+        assert await runs(a)
+
+
+async def test_a_drain_that_is_cancelled_leaves_the_rest_where_they_run(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "db")
+        await create(a, "web")
+        task = await a.drains.drain(DrainNode(), "test")
+        await until(lambda: b.inventory.machines, "an arrival")
+        await a.tasks.cancel(task.id)
+        await until(lambda: not (a.tasks.list("active") or b.tasks.list("active")), "the end")
+        assert len(a.power.guests) + len(b.power.guests) == 2
+        assert "web" in {machine.name for machine in a.inventory.machines.values()}
+        await ended(a, await a.drains.undrain("test"))
+        assert len(a.power.guests) == 2

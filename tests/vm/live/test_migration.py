@@ -1,0 +1,72 @@
+"""When a guest that writes while it moves is slowed down, waited for, or left where it is."""
+
+import pytest
+
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.live.migration import LONGEST, PATIENCE, Convergence, Rounds
+from novacron.vm.qemu.features import check_features
+
+
+def rounds(number, left, slowed=0, rate=1000.0):
+    return Rounds(number, left, 10_000, 0, rate, slowed)
+
+
+def changes(policy, remaining, step=25):
+    """What it wants after rounds that left so much, where QEMU takes *step* percent more of the guest's
+    time in each."""
+    found = []
+    slowed = 0
+    for number, left in enumerate(remaining, 1):
+        found.append(policy.look(rounds(number, left, slowed)))
+        slowed = min(99, slowed + step) if policy.slowed else 0
+    return found
+
+
+def test_rounds_that_win_need_nothing():
+    policy = Convergence(0.4)
+    assert changes(policy, [1000, 500, 250, 125, 60]) == [""] * 5
+    assert policy.downtime == pytest.approx(0.1)
+
+
+def test_a_guest_that_writes_as_fast_as_the_link_is_given_more_time_then_slowed_then_left():
+    policy = Convergence(0.3)
+    said = changes(policy, [1000] + [400] * 30)
+    assert said[:2] == ["", ""]
+    assert policy.downtime == 0.3
+    order = [one for index, one in enumerate(said) if one and one not in said[:index]]
+    assert order == ["downtime", "slow", "give up"]
+    # Four steps until it is as slow as it may be.
+    assert said.index("give up") == said.index("slow") + 3 + PATIENCE
+
+
+def test_it_ends_where_qemu_slows_nothing_down():
+    said = changes(Convergence(0.3), [1000] + [400] * 50, step=0)
+    assert said.index("give up") == said.index("slow") + LONGEST
+
+
+def test_one_that_gains_when_it_is_slowed_down_is_waited_for():
+    policy = Convergence(0.001)
+    said = changes(policy, [1000, 400, 400, 400, 400, 400, 400, 300, 200, 100, 50, 20])
+    assert "slow" in said
+    assert "give up" not in said
+
+
+def test_short_rounds_say_nothing_of_the_link():
+    policy = Convergence(0.3)
+    assert changes(policy, [1000] + [400] * 9)[-1] == ""
+    # 200 bytes go in 0.2 s, as the first rounds showed; QEMU believes in 20 s.
+    said = [policy.look(rounds(number, 200, 99, rate=10.0)) for number in range(11, 18)]
+    assert "give up" not in said
+    assert "downtime" in said
+    assert policy.downtime > 200 / 10.0
+
+
+def test_a_round_counts_once():
+    policy = Convergence(0.3)
+    assert [policy.look(rounds(4, 400)) for _ in range(20)] == [""] * 20
+
+
+def test_features_that_are_missing_are_named():
+    check_features("web", set())
+    with pytest.raises(VmUnavailableError, match="CPUID 0x1 ECX bit 25"):
+        check_features("web", {("ECX", 1, 25)})

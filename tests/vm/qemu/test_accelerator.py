@@ -1,0 +1,46 @@
+"""Which accelerator is chosen, and the reason people are given."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from novacron.vm.qemu import accelerator
+from novacron.vm.qemu.accelerator import judge, probe
+from novacron.vm.qemu.launcher import Launcher
+
+
+async def test_this_host_gets_an_answer_with_a_reason(launcher: Launcher) -> None:
+    found = await probe("auto", launcher)
+    assert found.name in {"kvm", "tcg"}
+    assert "KVM" in found.why or "/dev/kvm" in found.why
+    assert await launcher.children() == []
+
+
+async def test_what_the_operator_chose_is_taken(launcher: Launcher) -> None:
+    assert (await probe("kvm", launcher)).name == "kvm"
+    assert (await probe("tcg", launcher)).why == "vm.accelerator is tcg"
+
+
+def test_only_a_kvm_as_fast_as_a_processor_is_taken() -> None:
+    assert judge("microseconds: 40\n").name == "kvm"
+    slow = judge("microseconds: 40000\n")
+    assert slow.name == "tcg"
+    assert "too slow" in slow.why
+
+
+@pytest.mark.parametrize(("mode", "group", "remedy"), [(0o660, 4, "usermod"), (0o600, 0, "chgrp")])
+def test_a_missing_right_is_named(
+    monkeypatch: pytest.MonkeyPatch, mode: int, group: int, remedy: str
+) -> None:
+    status = os.stat_result((0o020000 | mode, 0, 0, 1, 0, group, 0, 0, 0, 0))
+    monkeypatch.setattr(accelerator.os, "stat", lambda _: status)
+    found = judge("open: Permission denied\n")
+    assert found.name == "tcg"
+    assert remedy in found.why
+
+
+def test_a_kvm_that_fails_is_quoted() -> None:
+    assert "create: Device or resource busy" in judge("create: Device or resource busy\n").why
+    assert "without a word" in judge("").why

@@ -1,0 +1,91 @@
+"""The command line is made from the description alone."""
+
+import json
+
+import pytest
+
+from novacron.vm.description import Disk, Machine, Nic, Publish
+from novacron.vm.qemu.command_line import Surroundings, command_line, memory_bytes
+
+GIB = 1024**3
+
+
+def machine(**more):
+    return Machine(
+        **{
+            "id": "6f1c7a52-0f0e-4c5e-9f4e-0d1f3f0c2b11",
+            "name": "web",
+            "memory_bytes": GIB,
+            "machine_type": "pc-i440fx-7.2",
+            "cpu_model": "Westmere",
+            **more,
+        }
+    )
+
+
+def line(machine, **more):
+    files = {disk.id: f"/pool/{disk.file}" for disk in machine.disks}
+    files |= {"kernel": "/pool/images/k.boot", "initrd": "/pool/images/i.boot"}
+    return command_line(
+        machine, Surroundings("qemu", (7, 2), more.pop("accelerator", "tcg"), files, **more)
+    )
+
+
+def values(found, option):
+    return [found[index + 1] for index, word in enumerate(found) if word == f"-{option}"]
+
+
+def test_two_starts_give_the_same_line():
+    disk = Disk(name="root", file="machines/x/root.qcow2", size_bytes=GIB, slot=10)
+    one = machine(disks=(disk,), nics=(Nic(mac="52:54:00:00:00:01"),))
+    again = Machine.model_validate_json(one.model_dump_json())
+    assert line(one) == line(again)
+
+
+def test_every_device_has_a_place_of_its_own():
+    disks = tuple(
+        Disk(name=f"d{slot}", file=f"{slot}", size_bytes=GIB, slot=slot) for slot in range(10, 29)
+    )
+    found = line(machine(disks=disks, nics=(Nic(mac="m"),), display="vnc"))
+    places = [
+        json.loads(text)["addr"] if text.startswith("{") else text.split("addr=")[1].split(",")[0]
+        for text in values(found, "device")
+        if "addr" in text
+    ]
+    assert len(places) == len(set(places)) == 19 + 6
+
+
+@pytest.mark.parametrize(
+    ("accelerator", "version", "odd"),
+    [("tcg", (7, 2), True), ("tcg", (9, 0), False), ("kvm", (7, 2), False)],
+)
+def test_emulated_memory_has_an_odd_size_where_qemu_would_lose_writes(accelerator, version, odd):
+    size = memory_bytes(machine(memory_bytes=512 * 1024**2), accelerator, version)
+    assert (size % (256 * 1024) != 0) is odd
+    assert 0 <= size - 512 * 1024**2 <= 8192
+
+
+def test_ports_are_published_where_they_were_asked_for():
+    port = Publish(host_port=8080, guest_port=80)
+    name = Publish(protocol="udp", host_address="10.0.0.5", host_port=53, guest_port=5353)
+    found = line(machine(nics=(Nic(mac="m", publish=(port, name)),)))
+    assert values(found, "netdev") == [
+        "user,id=net0,hostfwd=tcp:127.0.0.1:8080-:80,hostfwd=udp:10.0.0.5:53-:5353"
+    ]
+
+
+def test_a_name_cannot_add_options():
+    with pytest.raises(ValueError, match="name"):
+        from novacron.orchestration.requests import CreateVm
+
+        CreateVm(name="web,process=/bin/sh", image="x")
+
+
+def test_a_kernels_line_is_one_argument_whatever_it_says():
+    found = line(machine(kernel="k", initrd="i", append='a="b c" -device x'), accelerator="kvm")
+    assert values(found, "append") == ['a="b c" -device x']
+
+
+def test_an_emulated_kernel_does_not_count_a_late_timer():
+    assert values(line(machine(kernel="k", append="quiet")), "append") == ["quiet no_timer_check"]
+    assert values(line(machine(kernel="k")), "append") == ["no_timer_check"]

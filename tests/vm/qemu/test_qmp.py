@@ -1,0 +1,39 @@
+"""Commands reach QEMU whole, whatever becomes of whoever sends them."""
+
+import json
+import os
+import socket
+
+import pytest
+import trio
+
+from novacron.vm.errors import VmUnresponsiveError
+from novacron.vm.qemu.qmp import Monitor
+
+
+def connected():
+    near, far = socket.socketpair()
+    return Monitor(trio.SocketStream(trio.socket.from_stdlib_socket(near)), print), far
+
+
+async def test_a_descriptor_comes_with_its_whole_command():
+    monitor, qemu = connected()
+    with qemu, open(os.devnull) as file:
+        with pytest.raises(VmUnresponsiveError):
+            await monitor.execute("getfd", {"fdname": "x"}, descriptor=file.fileno(), within=0.1)
+        data, descriptors, _, _ = socket.recv_fds(qemu, 65536, 1)
+        assert json.loads(data)["execute"] == "getfd"
+        os.close(descriptors[0])
+        assert not monitor.closed
+        monitor.close()
+
+
+async def test_one_that_is_cut_off_in_the_middle_confuses_no_other():
+    monitor, qemu = connected()
+    with qemu:
+        # More than the socket takes while nobody reads it.
+        with pytest.raises(VmUnresponsiveError):
+            await monitor.execute("long", {"text": "x" * 10_000_000}, within=0.1)
+        assert monitor.closed
+        with pytest.raises(VmUnresponsiveError, match="closed its monitor"):
+            await monitor.execute("query-status")

@@ -1,0 +1,158 @@
+"""Calls of qemu-img, and what people are told when one fails."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+import trio
+
+from novacron.units import MIB
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmError,
+    VmInvalidError,
+    VmUnavailableError,
+    VmUnresponsiveError,
+)
+from novacron.vm.storage import qemu_img
+from tests.vm.disk_files import qcow2_disk
+
+
+@pytest.fixture
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Stands where qemu-img would be found; the test writes it."""
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    return tmp_path / "qemu-img"
+
+
+def _script(path: Path, text: str) -> None:
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
+async def test_a_host_without_it_is_told_what_to_install(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(VmUnavailableError, match="apt install qemu-utils"):
+        await qemu_img.run("info", "x", what="look")
+
+
+async def test_progress_is_told(tmp_path: Path) -> None:
+    source = qcow2_disk(tmp_path / "a.qcow2", 64 * MIB)
+    parts: list[float] = []
+    await qemu_img.convert(
+        source, tmp_path / "b.qcow2", format="qcow2", what="copy", progress=parts.append
+    )
+    assert parts[-1] == 1
+    assert parts == sorted(parts)
+
+
+async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None) -> None:
+    _script(program, "exec sleep 60")
+    with pytest.raises(
+        VmUnresponsiveError, match=r"cannot look: qemu-img did not end within 0\.1 s"
+    ):
+        await qemu_img.run("info", "x", what="look", deadline=0.1)
+
+
+async def test_a_strangers_file_cannot_take_all_memory(program: Path) -> None:
+    _script(program, "ulimit -v; ulimit -t; ulimit -c")
+    while True:  # the bounds come right after the start, and a shell is quick
+        said = await qemu_img.run("info", "x", what="look", bounds=qemu_img.Bounds(2**30, 7))
+        if "unlimited" not in said:
+            break
+        _script(program, "sleep 0.1; ulimit -v; ulimit -t; ulimit -c")
+    assert said.split() == [str(2**20), "7", "0"]
+
+
+@pytest.fixture
+def in_use(tmp_path: Path) -> Iterator[Path]:
+    """A disk that another program has open as a running machine has."""
+    path = qcow2_disk(tmp_path / "a.qcow2")
+    with subprocess.Popen(
+        ["qemu-io", "-f", "qcow2", str(path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
+        assert process.stdout is not None
+        process.stdout.read(len("qemu-io> "))
+        yield path
+        process.terminate()
+
+
+async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
+    with pytest.raises(VmConflictError, match=r"a running machine uses the disk\. Stop it first"):
+        await qemu_img.resize(in_use, 16 * MIB, format="qcow2", what="resize")
+    assert (await qemu_img.information(in_use, "qcow2", what="look"))["virtual-size"] == 8 * MIB
+    layer = in_use.with_name("b.qcow2")
+    await qemu_img.create(layer, 8 * MIB, backing=in_use.name, format="qcow2", what="snapshot")
+
+
+@pytest.mark.parametrize(
+    ("code", "complaint", "error", "text"),
+    [
+        (1, "qemu-img: error while writing: No space left on device\n", VmCapacityError, "full"),
+        (1, "qemu-img: Could not open 'x': Cannot allocate memory", VmInvalidError, "more memory"),
+        (-24, "", VmInvalidError, "more memory or time"),
+        (-11, "", VmInvalidError, "crashed with signal 11"),
+        (1, "first\nqemu-img: Could not open 'x': odd\n", VmError, "Could not open 'x': odd"),
+        (3, "", VmError, "ended with 3"),
+    ],
+)
+def test_a_failure_is_said_in_words(
+    code: int, complaint: str, error: type[VmError], text: str
+) -> None:
+    found = qemu_img.failure("look", code, complaint)
+    assert type(found) is error
+    assert text in str(found)
+
+
+async def test_it_ends_with_its_caller(program: Path, no_leaks: None) -> None:
+    _script(program, "exec sleep 60")
+    with trio.move_on_after(0.05) as scope:
+        await qemu_img.run("info", "x", what="look")
+    assert scope.cancelled_caught
+
+
+CALL = """
+import trio
+from novacron.vm import qemu_img
+trio.run(lambda: qemu_img.run("info", "x", what="look"))
+"""
+
+
+def _caller(*wrapper: str) -> subprocess.Popen[bytes]:
+    return subprocess.Popen([*wrapper, sys.executable, "-c", CALL])
+
+
+@pytest.mark.parametrize("wrapper", ["", "unshare --map-root-user --time --boottime 86400"])
+async def test_a_killed_nodes_calls_end_with_the_next_node_and_no_others(
+    program: Path, wrapper: str
+) -> None:
+    os.mkfifo(f"{program}.fifo")
+    _script(program, 'echo $$ >"$0.$PPID"; read x <"$0.fifo"')
+    callers = [_caller(), _caller(*wrapper.split())]
+    try:
+        said = [program.with_name(f"qemu-img.{caller.pid}") for caller in callers]
+        while not all(path.exists() and path.read_text().endswith("\n") for path in said):
+            await trio.sleep(0.02)
+        killed, other = (psutil.Process(int(path.read_text())) for path in said)
+        callers[0].kill()
+        callers[0].wait()
+        assert killed.is_running()
+        qemu_img.end_orphans()
+        while killed.is_running() and killed.status() != psutil.STATUS_ZOMBIE:
+            await trio.sleep(0.02)
+        assert not qemu_img._is_orphan(str(other.pid))
+        assert other.is_running()
+        other.kill()
+    finally:
+        for caller in callers:
+            caller.kill()
+            caller.wait()
