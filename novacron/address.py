@@ -1,0 +1,80 @@
+"""Network addresses as text: ``host:port``, or ``[host]:port`` where the host is an IPv6 address.
+
+A *host* is a name or an IP address, without brackets. Nothing here resolves a name.
+"""
+
+from __future__ import annotations
+
+_LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+def join_address(host: str, port: int | None) -> str:
+    """``host:port`` or ``[host]:port``; without a port, the host as it stands in a URL."""
+    written = f"[{host}]" if ":" in host else host
+    return written if port is None else f"{written}:{port}"
+
+
+def split_address(text: str, *, default_port: int | None = None) -> tuple[str, int]:
+    """The host and the port of *text*. With *default_port*, the port may be left out.
+
+    Raises:
+      ValueError: the host is missing, or the port is missing or not between 1 and 65535.
+    """
+    host, port = partition_address(text)
+    if port is None and default_port is not None:
+        port = str(default_port)
+    if not host or port is None or "[" in host or "]" in host:
+        raise ValueError(f"{text!r} is not host:port, or [address]:port for IPv6")
+    if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65536):
+        raise ValueError(f"the port of {text!r} is not a number between 1 and 65535")
+    return host, int(port)
+
+
+def is_address(text: str) -> bool:
+    """Whether :func:`split_address` accepts *text*."""
+    try:
+        split_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def partition_address(text: str) -> tuple[str, str | None]:
+    """The host and the port of *text*, both unchecked. A bare IPv6 address has no port."""
+    if text.startswith("["):
+        host, bracket, rest = text[1:].partition("]")
+        if bracket and rest[:1] in ("", ":"):
+            return host, rest[1:] if rest else None
+    elif text.count(":") == 1:
+        host, _, port = text.partition(":")
+        return host, port
+    return text, None
+
+
+def host_of(text: str) -> str:
+    """The host of an address that may or may not have a port."""
+    return partition_address(text)[0]
+
+
+def is_wildcard(host: str) -> bool:
+    """Whether a listener on *host* listens on every interface."""
+    return host in _LOOPBACK_OF_WILDCARD
+
+
+def dialable(host: str) -> str:
+    """The host at which this machine reaches its own listener on *host*: loopback for a wildcard."""
+    return _LOOPBACK_OF_WILDCARD.get(host, host)
+
+
+def is_loopback(host: str) -> bool:
+    """Whether traffic to *host* stays on this machine. Of all names only ``localhost`` counts:
+    ``127.example.org`` may be anywhere."""
+    if host in ("127.0.0.1", "::1", "localhost"):
+        return True
+    import ipaddress  # late: most commands never get here
+
+    try:
+        address = ipaddress.ip_address(host.partition("%")[0] if ":" in host else host)
+    except ValueError:
+        return False
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
