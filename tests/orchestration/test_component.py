@@ -3,7 +3,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.component import HealthDepth, HealthState
+from novacron.component import HealthDepth, HealthState, NodeState
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.store import DatabaseFullError
@@ -12,6 +12,8 @@ from tests.orchestration.hosts import until
 
 
 class View:
+    state = NodeState.READY
+
     def warn(self, text):
         pass
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from novacron.address import join_address
 from novacron.cli import sizes
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
 from novacron.cli.client import client_for
@@ -354,10 +355,9 @@ def published(vm: Mapping[str, Any]) -> str:
 
 def port_text(one: Mapping[str, Any]) -> str:
     """``127.0.0.1:8080 -> 80``."""
-    address = cell(one["host_address"])
-    address = f"[{address}]" if ":" in address else address
+    address = join_address(cell(one["host_address"]), one["host_port"])
     suffix = "/udp" if one["protocol"] == "udp" else ""
-    return f"{address}:{one['host_port']} -> {one['guest_port']}{suffix}"
+    return f"{address} -> {one['guest_port']}{suffix}"
 
 
 def clone_vm(args: argparse.Namespace) -> int:

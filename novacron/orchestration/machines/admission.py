@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import trio
 
+from novacron.address import join_address
 from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
@@ -204,7 +205,9 @@ def _meet(one: Publish, other: Publish) -> bool:
 
 
 def _named(port: Publish) -> str:
-    return f"{port.host_address}:{port.host_port}" + ("/udp" if port.protocol == "udp" else "")
+    return join_address(port.host_address, port.host_port) + (
+        "/udp" if port.protocol == "udp" else ""
+    )
 
 
 def _try(name: str, port: Publish) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from novacron.address import join_address
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.machines.admission import Admission, check_ports
@@ -139,7 +140,7 @@ class Preflight:
 
     async def _network(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
         ports = [port for nic in machine.nics for port in nic.publish]
-        named = ", ".join(f"{port.host_address}:{port.host_port}" for port in ports)
+        named = ", ".join(join_address(port.host_address, port.host_port) for port in ports)
         if not ports:
             return "no ports of the host"
         if not offer.runs_there:

@@ -19,6 +19,7 @@ from typing import Self
 
 import trio
 
+from novacron.address import join_address
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
@@ -68,7 +69,7 @@ def parse(url: str) -> Address:
             f"{urllib.parse.unquote(parts.username)}:{urllib.parse.unquote(parts.password or '')}"
         )
         login = "Basic " + base64.b64encode(words.encode()).decode()
-    place = (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
+    place = join_address(host, port or None)
     # A signed URL has its credentials in the query.
     shown = f"{parts.scheme}://{place}{parts.path}"
     return Address(
@@ -112,9 +113,8 @@ def follow(here: Address, location: str, *, verified: bool) -> Address:
 
 
 def _place(address: Address) -> str:
-    host = f"[{address.host}]" if ":" in address.host else address.host
     usual = 443 if address.scheme == "https" else 80
-    return host if address.port == usual else f"{host}:{address.port}"
+    return join_address(address.host, None if address.port == usual else address.port)
 
 
 class _Broken(Exception):
