@@ -122,7 +122,7 @@ async def test_it_ends_with_its_caller(program: Path, no_leaks: None) -> None:
 
 CALL = """
 import trio
-from novacron.vm import qemu_img
+from novacron.vm.storage import qemu_img
 trio.run(lambda: qemu_img.run("info", "x", what="look"))
 """
 
