@@ -6,6 +6,7 @@ Run by ``make docs``; tests/api/test_reference.py holds the page to what this pr
 from __future__ import annotations
 
 import json
+from collections import Counter
 from pathlib import Path
 from typing import Any, cast
 
@@ -55,24 +56,51 @@ def _role(rule: Rule) -> str:
     return ", ".join(roles)
 
 
-def _parameters(operation: dict[str, Any]) -> list[str]:
-    lines = []
-    for parameter in operation.get("parameters", ()):
-        default = parameter["schema"].get("default")
-        lines.append(
-            f"| `{parameter['name']}` | {parameter['in']} | {_type(parameter['schema'])} | "
-            f"{parameter['description']}{f' Default {default}.' if default else ''} |"
-        )
+def _member(name: str, form: str, meaning: str) -> str:
+    return f"- `{name}` ({form}){': ' if meaning else ''}{meaning}"
+
+
+def _parameters(operation: dict[str, Any], place: str) -> dict[str, str]:
+    """A line for each parameter in *place*, the path or the query, by name."""
+    lines = {}
+    for one in operation.get("parameters", ()):
+        if one["in"] == place:
+            default = one["schema"].get("default")
+            form = f"{place}, {_type(one['schema'])}{f', default {default}' if default else ''}"
+            lines[one["name"]] = _member(one["name"], form, one["description"])
     return lines
+
+
+def _common(operations: list[dict[str, Any]]) -> list[str]:
+    """The most frequent line of each path parameter that several calls share."""
+    counts = Counter(item for one in operations for item in _parameters(one, "path").items())
+    return sorted(dict(item for item, count in counts.most_common()[::-1] if count > 2).values())
+
+
+def _own_parameters(operation: dict[str, Any], common: list[str]) -> list[str]:
+    lines = _parameters(operation, "path") | _parameters(operation, "query")
+    return [line for line in lines.values() if line not in common]
 
 
 def _body(schema: dict[str, Any]) -> list[str]:
-    required = schema.get("required", ())
     lines = []
     for name, member in schema["properties"].items():
-        needed = "yes" if name in required else f"no: {json.dumps(member['default'])}"
-        lines.append(f"| `{name}` | {_type(member)} | {needed} | {member.get('description', '')} |")
+        form = _type(member)
+        if name in schema.get("required", ()):
+            form += ", required"
+        elif member["default"] is not None:
+            form += f", default {json.dumps(member['default'])}"
+        lines.append(_member(name, form, member.get("description", "")))
     return lines
+
+
+def _sections(calls: dict[str, list[str]]) -> list[str]:
+    """One section for all calls that take the same."""
+    alike: dict[str, list[str]] = {}
+    for call, lines in calls.items():
+        if lines:
+            alike.setdefault("\n".join(lines), []).append(call)
+    return [f"\n### {', '.join(names)}\n\n{text}" for text, names in alike.items()]
 
 
 def _type(member: dict[str, Any]) -> str:
@@ -87,27 +115,31 @@ def _type(member: dict[str, Any]) -> str:
     if member["type"] == "array":
         return f"array of {_type(member['items'])}"
     kinds = [member["type"]] if isinstance(member["type"], str) else member["type"]
-    pattern = f" `{member['pattern']}`".replace("|", "\\|") if "pattern" in member else ""
+    pattern = f" `{member['pattern']}`" if "pattern" in member else ""
     return " or ".join(kinds) + pattern
 
 
 def _answers(schemas: dict[str, Any], bodies: set[str]) -> list[str]:
     """Members of what is answered, and of what bodies hold: *bodies* themselves stand above."""
     lines = []
+    listed: dict[str, set[str]] = {}
     for name, schema in schemas.items():
         if name in bodies or name == "Problem":
             continue
-        lines += [
-            f"\n### {name}\n",
-            f"{schema['description']}\n",
-            "| member | type | meaning |\n|---|---|---|",
-        ]
+        members = []
         for member, of in schema["properties"].items():
-            lines.append(f"| `{member}` | {_type(of)} | {of.get('description', '')} |")
-            lines += [
-                f"| `{member}.{inner}` | {_type(part)} | {part['description']} |"
+            members.append(_member(member, _type(of), of.get("description", "")))
+            members += [
+                _member(f"{member}.{inner}", _type(part), part["description"])
                 for inner, part in of.get("properties", {}).items()
             ]
+        bases = [one for one, its in listed.items() if len(its) > 3 and its <= set(members)]
+        listed[name] = set(members)
+        if bases:
+            base = max(bases, key=lambda one: len(listed[one]))
+            own = [line for line in members if line not in listed[base]]
+            members = [f"- all members of {_linked(base)}", *own]
+        lines += [f"\n### {name}\n", f"{schema['description']}\n", *members]
     return lines
 
 
@@ -125,25 +157,21 @@ def _linked(reference: str) -> str:
     return f"[{name}](#{name.lower()})"
 
 
-def _streams(streams: list[dict[str, Any]]) -> list[str]:
+def _streams(streams: list[dict[str, Any]], common: list[str]) -> list[str]:
     lines = [
         "\n## Streams\n",
         "Opened as a WebSocket with `GET`, and refused as any call. Binary messages of up to 1 MiB are data,",
-        "text is JSON: [the guide](../guide/api.md#streams) has an example. Uploads are taken as the body of a",
+        "text is JSON: [the guide](../guide/api.md) has an example. Uploads are taken as the body of a",
         "`PUT` too.\n",
         "| path | role | audit | what flows |\n|---|---|---|---|",
     ]
-    details = []
+    details = {}
     for stream in streams:
         role, text = _role(RULES[stream["action"]]), " ".join(stream["description"].split())
         audit = f"`{stream['action']}`" if RULES[stream["action"]].changes else ""
         lines.append(f"| `{stream['path']}` | {role} | {audit} | {text} |")
-        details += [
-            f"\n### Stream {stream['path']}\n",
-            "| parameter | in | form | meaning |\n|---|---|---|---|",
-            *_parameters(stream),
-        ]
-    return lines + details
+        details[f"Stream {stream['path']}"] = _own_parameters(stream, common)
+    return lines + _sections(details)
 
 
 def _text(kind: type) -> str:
@@ -153,7 +181,9 @@ def _text(kind: type) -> str:
 def rendered() -> str:
     operations = Router(cast(Services, None)).operations
     made = document(operations)
-    lines, details, bodies = [], [], set()
+    lines, details, bodies = [], {}, set()
+    streams = made["x-novacron"]["streams"]
+    common = _common([one for path in made["paths"].values() for one in path.values()] + streams)
     for row in operations:
         method, path, rule = row.method, PREFIX + row.path, RULES[row.action]
         operation = made["paths"][path][method.lower()]
@@ -162,24 +192,12 @@ def rendered() -> str:
         lines.append(
             f"| {_call(method, path)} | {_role(rule)} | {audit} | {text}{_answered(operation)} |"
         )
-        parameters = _parameters(operation)
-        if parameters or "requestBody" in operation:
-            details.append(f"\n### {method} {path}\n")
-        if parameters:
-            details += [
-                "| parameter | in | form | meaning |\n|---|---|---|---|",
-                *parameters,
-            ]
+        fields = details[f"{method} {path}"] = _own_parameters(operation, common)
         if "requestBody" in operation:
             content = operation["requestBody"]["content"]["application/json"]
             name = content["schema"]["$ref"].rpartition("/")[2]
             bodies.add(name)
-            details += [
-                *([""] if parameters else []),
-                "The body is a JSON object.\n",
-                "| member | type | needed | meaning |\n|---|---|---|---|",
-                *_body(made["components"]["schemas"][name]),
-            ]
+            fields += _body(made["components"]["schemas"][name])
     answers = _answers(made["components"]["schemas"], bodies)
     errors = [
         f"| {status} | {_text(kind)} | `{kind.code}` |"
@@ -188,9 +206,13 @@ def rendered() -> str:
     return "\n".join(
         [
             HEAD + "\n".join(lines),
-            "\n## Parameters and bodies",
-            *details,
-            *_streams(made["x-novacron"]["streams"]),
+            "\n## Parameters and bodies\n",
+            "A field that is not marked as path or query is a member of the JSON body. Members that",
+            "are not required default to null, unless another default is given. These parameters mean",
+            "the same in every path that does not describe them itself:\n",
+            *common,
+            *_sections(details),
+            *_streams(streams, common),
             "\n## Answers",
             *answers,
             "\n## Errors\n",

@@ -7,10 +7,16 @@ their help: Python's releases lay that out differently, and the page must not ch
 from __future__ import annotations
 
 import argparse
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 from novacron.cli.parser import build_parser
+
+COMMON_FROM = 10
+"""An option that this many commands share, word for word, is explained once."""
+GROUPS = {"configuration": "configuration", "node": "connection"}
+"""Option groups that the page names as a whole: their titles in the parsers, and on the page."""
 
 
 def pages(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
@@ -67,8 +73,29 @@ def synopsis(parser: argparse.ArgumentParser) -> str:
     return " ".join(parts)
 
 
-def _rows(parser: argparse.ArgumentParser) -> Iterator[str]:
-    formatter = parser._get_formatter()
+def _row(parser: argparse.ArgumentParser, action: argparse.Action) -> str:
+    text = parser._get_formatter()._expand_help(action) if action.help else ""
+    return f"| `{_cell(words(action))}` | {_cell(text)} |"
+
+
+def _option_sets(parser: argparse.ArgumentParser) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Names and table rows of the options: each of :data:`GROUPS` together, the others alone."""
+    shown = [action for action in shown_actions(parser) if action.option_strings]
+    for group in parser._action_groups:
+        actions = [action for action in group._group_actions if action in shown]
+        if group.title in GROUPS:
+            yield GROUPS[group.title], tuple(_row(parser, action) for action in actions)
+        else:
+            yield from ((f"`{one.option_strings[-1]}`", (_row(parser, one),)) for one in actions)
+
+
+def _common(root: argparse.ArgumentParser) -> dict[str, tuple[str, ...]]:
+    """The rows of the common options, by name. A name stands for its most frequent meaning."""
+    counts = Counter(options for page in pages(root) for options in _option_sets(page))
+    return dict(options for options, count in counts.most_common()[::-1] if count >= COMMON_FROM)
+
+
+def _rows(parser: argparse.ArgumentParser, common: dict[str, tuple[str, ...]]) -> Iterator[str]:
     actions = shown_actions(parser)
     commands = [a for a in actions if isinstance(a, argparse._SubParsersAction)]
     for command in commands:
@@ -77,18 +104,16 @@ def _rows(parser: argparse.ArgumentParser) -> Iterator[str]:
         yield "|---|---|"
         for choice in command._choices_actions:
             yield f"| `{choice.dest}` | {_cell(choice.help or '')} |"
-    others = [action for action in actions if action not in commands]
-    if others:
-        yield ""
-        yield "| argument | meaning |"
-        yield "|---|---|"
-        for action in others:
-            text = formatter._expand_help(action) if action.help else ""
-            yield f"| `{_cell(words(action))}` | {_cell(text)} |"
+    rows = [_row(parser, action) for action in actions if action not in commands]
+    names = [name for name, options in common.items() if set(options) <= set(rows)]
+    if own := [row for row in rows if not any(row in common[name] for name in names)]:
+        yield from ("", "| argument | meaning |", "|---|---|", *own)
+    if names:
+        yield from ("", f"[Common options](#common-options): {', '.join(names)}.")
 
 
 def _manual(epilog: str, shared: list[str]) -> Iterator[str]:
-    """The blocks of :func:`novacron.cli.manual.manual`, but for those that all commands share."""
+    """The blocks of :func:`novacron.cli.manual.manual`, except the *shared* ones."""
     for block in epilog.split("\n\n"):
         if not block or block in shared:
             continue
@@ -102,7 +127,8 @@ def _manual(epilog: str, shared: list[str]) -> Iterator[str]:
         else:
             for row in rows:
                 name, _, meaning = row.strip().partition("  ")
-                yield f"- `{name}`: {meaning.strip()}"
+                if title != "exit codes:" or row not in "\n".join(shared).splitlines():
+                    yield f"- `{name}`: {meaning.strip()}"
 
 
 def _cell(text: str) -> str:
@@ -119,13 +145,23 @@ def reference_markdown() -> str:
         "command says otherwise.",
     ]
     root = build_parser()
+    common = _common(root)
+    lines += [
+        "",
+        "## Common options",
+        "",
+        "Each command lists the options and groups that it takes.",
+    ]
+    lines += ["", "| option | meaning | group |", "|---|---|---|"]
+    for name, rows in common.items():
+        lines += [f"{row} {name if name in GROUPS.values() else ''} |" for row in rows]
     shared = (root.epilog or "").split("\n\n")
     for page in pages(root):
         level = min(page.prog.count(" ") + 2, 4)
         lines += ["", f"{'#' * level} {page.prog}", "", f"    {synopsis(page)}"]
         if page.description:
             lines += ["", page.description]
-        lines += _rows(page)
+        lines += _rows(page, common)
         lines += _manual(page.epilog or "", shared if page.prog != "novacron" else [])
     return "\n".join(lines) + "\n"
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import tomllib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,14 @@ FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"(?s:```.*?```)|`[^`\n]+`|^    [^\n]*$", re.MULTILINE)
 ADR = re.compile(r"(\d{4})-[a-z0-9]+(?:-[a-z0-9]+)*\.md")
 ADR_SECTIONS = ["Context", "Decision", "Measured", "Different from the design"]
+GENERATED_PAGE = re.compile(r"# .*\n\nGenerated (by|from) ")
+SOURCE_FILE = re.compile(r"[\w/.-]*\w\.(py|pyi|c|h|js)")
+MODULE = re.compile(r"(novacron|bench|tests|guest)(\.\w+)+")
+NOT_A_SOURCE = re.compile(
+    r"^Python\.h$|\.(v?\d+|db|fish|img|json|log|proto|qcow2|service|yaml)\b(?!\.py)"
+)
+"""Names that only look like ours: a system header, data files, units, the gRPC package."""
+MOST_WORDS = 46_000
 
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
@@ -63,7 +73,7 @@ def test_a_broken_link_is_noticed() -> None:
 
 def test_every_page_can_be_reached_from_the_index() -> None:
     reached: set[Path] = set()
-    waiting = [Path("README.md"), Path("docs/README.md")]
+    waiting = [Path("README.md")]
     while waiting:
         page = waiting.pop()
         if page in reached or not (ROOT / page).is_file():
@@ -77,6 +87,71 @@ def test_every_page_can_be_reached_from_the_index() -> None:
                 folder = (ROOT / page.parent / name).resolve().relative_to(ROOT)
                 waiting += [other for other in DOCUMENTS if other.parent == folder]
     assert not {page for page in DOCUMENTS if page.parts[0] == "docs"} - reached
+
+
+def hand_written(page: Path) -> str:
+    text = (ROOT / page).read_text()
+    return "" if GENERATED_PAGE.match(text) else text
+
+
+def test_the_manual_stays_short() -> None:
+    words = sum(len(hand_written(page).split()) for page in DOCUMENTS)
+    assert 0 < words <= MOST_WORDS
+
+
+@cache
+def source_names() -> set[str]:
+    """Every file and folder, also without its leading folders, as pages abbreviate them."""
+    paths = {one.parts for path in files() for one in (path, *path.parents)}
+    return {"/".join(parts[start:]) for parts in paths for start in range(len(parts))}
+
+
+def module_exists(name: str) -> bool:
+    """Whether *name* is a package, a module, or a definition in a module."""
+    path = name.replace(".", "/")
+    if {path, f"{path}.py"} & source_names():
+        return True
+    module, _, member = path.rpartition("/")
+    file = ROOT / f"{module}.py"
+    definition = rf"^(class |def |async def )?{member}\b"
+    return file.is_file() and bool(re.search(definition, file.read_text(), re.MULTILINE))
+
+
+def missing_sources(text: str) -> list[str]:
+    """Source files and modules that *text* names in backticks, and that do not exist."""
+    missing = []
+    for word in " ".join(re.findall(r"`([^`]+)`", FENCE.sub("", text))).split():
+        if SOURCE_FILE.fullmatch(word):
+            exists = word in source_names()
+        elif MODULE.fullmatch(word):
+            exists = module_exists(word)
+        else:
+            continue
+        if not exists and not NOT_A_SOURCE.search(word):
+            missing.append(word)
+    return missing
+
+
+def test_every_source_file_and_module_a_page_names_exists() -> None:
+    missing = [
+        f"{page}: {name}" for page in DOCUMENTS for name in missing_sources(hand_written(page))
+    ]
+    assert not missing, "\n".join(missing)
+
+
+def test_a_missing_source_is_noticed() -> None:
+    good = "`boot/engine.py` `nc_err.h` `novacron.boot` `novacron.component.Phase` `novacron.yaml`"
+    bad = ["oot/engine.py", "nc_gone.c", "bench.gone", "novacron.component.Gone"]
+    assert missing_sources(good + "".join(f" `run {name}`" for name in bad)) == bad
+
+
+def test_the_architecture_lists_the_packages_in_the_order_of_their_layers() -> None:
+    linter = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]
+    [contract] = [one for one in linter["contracts"] if one["id"] == "layers"]
+    *layers, _top_level_modules = contract["layers"]
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    cells = re.findall(r"^\| (`[^|]+)", page, re.MULTILINE)
+    assert [re.findall(r"\w+", one) for one in cells] == [re.findall(r"\w+", one) for one in layers]
 
 
 def test_decisions_are_numbered_once_and_say_why_and_what() -> None:

@@ -43,9 +43,8 @@ def test_every_option_of_the_page_exists() -> None:
     assert not options - known - {"--help"}
 
 
-def test_every_command_of_the_page_exists() -> None:
+def test_the_page_names_every_command_and_no_other() -> None:
     from novacron.cli import COMMANDS
 
-    named = set(re.findall(r"`novacron ([a-z]+)", PAGE))
-    assert named
-    assert not named - set(COMMANDS)
+    cells = re.findall(r"^\| `novacron ([^|]+)", PAGE, re.MULTILINE)
+    assert set(re.findall(r"[a-z]+", " ".join(cells))) == set(COMMANDS)

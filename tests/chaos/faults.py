@@ -72,11 +72,11 @@ def _path_faults(way: Callable[[Backends], Proxy], slow: float) -> tuple[Fault, 
         Fault("cut", "every connection is reset once", cut, lambda _: None, ends=True),
         Fault(
             "silent",
-            "what is sent arrives nowhere, on old connections and new ones",
+            "old and new connections drop all data",
             switch("silent"),
             switch("pass"),
         ),
-        Fault("garbage", "bytes come that are no protocol", switch("garbage"), forget_garbage),
+        Fault("garbage", "the server sends invalid bytes", switch("garbage"), forget_garbage),
     )
 
 
@@ -89,7 +89,7 @@ def _certificate_faults(
     return (
         Fault(
             "certificate expired",
-            "the server shows a certificate of yesterday",
+            "the server's certificate expired yesterday",
             lambda backends: show(backends, NAMES, -1.0),
             mend,
             refuses=True,

@@ -10,7 +10,6 @@ from tests.chaos.faults import POSTGRESQL, REDIS
 
 def test_the_page_lists_each_fault_with_what_is_done(repository: Path) -> None:
     page = (repository / "docs/internals/faults.md").read_text()
-    rows = re.findall(r"^\| (PostgreSQL|Redis) \| ([^|]+) \| ([^|]+) \|", page, re.MULTILINE)
-    expected = [("PostgreSQL", fault.name, fault.what) for fault in POSTGRESQL]
-    expected += [("Redis", fault.name, fault.what) for fault in REDIS]
-    assert rows == expected
+    for section, faults in zip(page.split("\n## ")[1:], (POSTGRESQL, REDIS), strict=True):
+        _head, *rows = re.findall(r"^\| ([^|]+) \| ([^|]+) \|", section, re.MULTILINE)
+        assert rows == [(fault.name, fault.what) for fault in faults]

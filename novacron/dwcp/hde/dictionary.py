@@ -1,4 +1,4 @@
-"""Dictionaries for messages, as files: ``docs/reference/message-encoding.md`` has the layout.
+"""Dictionaries for messages, as files: ``docs/reference/peer-protocol.md`` has the layout.
 
 A zstd dictionary that is cut short or changed is still one to zstd, and would make garbage of what
 it decodes; so a file says how long its dictionary is and what its SHA-256 is.

@@ -21,7 +21,7 @@ from novacron.orchestration.failover.service import why_not
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
 
-PAGE = Path(__file__).parents[3] / "docs" / "internals" / "shared-state.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals" / "state.md"
 
 
 async def test_gossip_mode_begins_after_five_seconds_and_ends_after_three_reads_and_a_merge(
