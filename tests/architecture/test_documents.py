@@ -20,9 +20,9 @@ GENERATED_PAGE = re.compile(r"# .*\n\nGenerated (by|from) ")
 SOURCE_FILE = re.compile(r"[\w/.-]*\w\.(py|pyi|c|h|js)")
 MODULE = re.compile(r"(novacron|bench|tests|guest)(\.\w+)+")
 NOT_A_SOURCE = re.compile(
-    r"^Python\.h$|\.(v?\d+|db|fish|img|json|log|proto|qcow2|service|yaml)\b(?!\.py)"
+    r"^(Python\.h|create\.py)$|\.(v?\d+|db|fish|img|json|log|proto|qcow2|service|yaml)\b(?!\.py)"
 )
-"""Names that only look like ours: a system header, data files, units, the gRPC package."""
+"""Names that only look like ours: a system header, an example, data files, units, the gRPC package."""
 MOST_WORDS = 46_000
 
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
