@@ -18,10 +18,10 @@ from typing import Final
 import trio
 
 from novacron.durable import fsync_directory, make_directory
-from novacron.vm import qemu_img, volumes
 from novacron.vm.description import Disk, Machine
-from novacron.vm.layers import backing_name, needed
-from novacron.vm.pools import Pool, Pools
+from novacron.vm.storage import qemu_img, volumes
+from novacron.vm.storage.layers import backing_name, needed
+from novacron.vm.storage.pools import Pool, Pools
 
 REPLICAS: Final = "replicas"
 SUPERSEDED: Final = "superseded"
@@ -30,7 +30,8 @@ WHAT: Final = "write a replica"
 
 
 def whole_file(id: str, disk: Disk) -> str:
-    """Of the machine with that id, relative to the pool. A new disk may have the name of an old one."""
+    """The replica's file for the machine with that id, relative to the pool. A new disk may have the
+    name of an old one."""
     return f"{REPLICAS}/{id}/{disk.name}.{disk.id}.qcow2"
 
 
