@@ -181,9 +181,10 @@ class Attempt:
         while found := await trio.to_thread.run_sync(take, walk, MAX_ENTRIES):
             for entry in found:
                 if fault := fault_of_size(entry.size, self._terms.chunk_bytes):
-                    remedy = "shorten it to what it holds (truncate --size)"
                     error = SourceInvalidError(
-                        f"cannot send {entry.path!r}", why=fault, remedy=remedy
+                        f"cannot send {entry.path!r}",
+                        why=fault,
+                        remedy="shorten it to what it holds (truncate --size)",
                     )
                     self._give_up(entry, error)
                     continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import random
 import time
 from typing import ClassVar, Final
@@ -99,7 +100,7 @@ class Incoming(Transfer):
             self.change("moving")
             await self.save()
             self.context.start(self._watch, link, self._reception)
-            self.log.info("a transfer to %s %s", place.path, "resumes" if resumed else "begins")
+            self.log_event(logging.INFO, "goes on" if resumed else "begins")
             return Begun(None, "crc32", resumed, shortened(place.path, MAX_PATH_BYTES))
 
     def _open_destination(self) -> tuple[Place, Ledger]:

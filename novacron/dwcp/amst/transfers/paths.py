@@ -156,8 +156,10 @@ def _descend(descriptor: int, parts: list[str], path: str, *, make: bool) -> int
                 raise _denied(path, f"{way!r} is a symbolic link or no directory") from exc
             if not make:
                 raise
-            what = f"cannot use the directory {way!r} on the way to {path!r}"
-            raise TargetWriteError(what, why=exc.strerror or str(exc)) from exc
+            raise TargetWriteError(
+                f"cannot use the directory {way!r} on the way to {path!r}",
+                why=exc.strerror or str(exc),
+            ) from exc
     return descriptor
 
 

@@ -252,5 +252,6 @@ def _using_journal(file: IncomingFile) -> Iterator[None]:
     try:
         yield
     except OSError as exc:
-        what = f"cannot use the journal of {file.path}"
-        raise TransferRefusedError(what, why=exc.strerror or "") from exc
+        raise TransferRefusedError(
+            f"cannot use the journal of {file.path}", why=exc.strerror or ""
+        ) from exc

@@ -153,12 +153,15 @@ class Transfer(ABC):
         if self.span is not None:
             self.span.note(transfer=self.record.id, state=state, moved_bytes=moved)
             self.span.end(self.why if state == "failed" else "")
-        facts = {**(self.log.extra or {}), "path": self.destination, "bytes": moved}
         if state == "failed":
-            logger.warning("a transfer failed: %s", error, extra=facts)
+            self.log_event(logging.WARNING, f"failed: {error}", bytes=moved)
         else:
-            logger.info("a transfer %s", "was cancelled" if error else "is done", extra=facts)
+            self.log_event(logging.INFO, "was cancelled" if error else "is done", bytes=moved)
         self.over.set()
+
+    def log_event(self, level: int, event: str, **facts: object) -> None:
+        facts |= {"transfer": self.record.id, "peer": self.peer, "path": self.destination}
+        logger.log(level, "a transfer %s", event, extra=facts)
 
     def use_link(self, link: Link) -> None:
         self.link = link
