@@ -22,7 +22,7 @@ Bits: TypeAlias = bytes | bytearray
 _STRETCH: Final = re.compile(rb"\xff+|\x00+|[^\x00\xff]", re.DOTALL)
 _LEAF_BYTES: Final = 4
 _MAX_NUMBER_BYTES: Final = 10
-"""Of one LEB128 number below 2^64."""
+"""The longest LEB128 number below 2^64."""
 
 assert array("I").itemsize == _LEAF_BYTES
 
@@ -53,7 +53,7 @@ def set_run(bits: bytearray, first: int, count: int) -> int:
 
 
 def difference(bits: Bits, without: Bits) -> bytes:
-    """What is in *bits* and not in *without*; both of one size."""
+    """The chunks in *bits* and not in *without*; both of one size."""
     left = int.from_bytes(bits, "little") & ~int.from_bytes(without, "little")
     return left.to_bytes(len(bits), "little")
 

@@ -1,4 +1,4 @@
-"""What all transfers of a node share: network, settings, stores, limits and a nursery."""
+"""The context that all transfers of a node share: network, settings, stores, limits and a nursery."""
 
 from __future__ import annotations
 

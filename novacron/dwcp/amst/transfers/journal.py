@@ -49,7 +49,7 @@ class Subject(Record):
     transfer: bytes
     """16 bytes."""
     position: int
-    """Of the entry in its transfer."""
+    """Tells the files of one transfer apart."""
     size: int
     chunk_bytes: int
     identity: bytes

@@ -1,4 +1,4 @@
-"""What the sending and the receiving end of a transfer have in common: state, view and stored record."""
+"""The base class of both ends of a transfer: its state, its view and its stored record."""
 
 from __future__ import annotations
 
@@ -207,5 +207,5 @@ def _reason(error: NovaCronError) -> str:
 
 
 def remedy_of(error: NovaCronError) -> str:
-    """What to do, with the key concerned: a view has no other place for that."""
+    """The remedy with its configuration key, for which a view has no field."""
     return f"{error.remedy} [{error.key}]".lstrip() if error.key else error.remedy

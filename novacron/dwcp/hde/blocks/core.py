@@ -120,7 +120,7 @@ class Chunk(Record):
     whole: bool
     """Everything in it is held or zero."""
     ranges: tuple[Range, ...]
-    """What is held, in order, apart; of the whole object."""
+    """The held ranges, in order and not touching; offsets count from the start of the file."""
 
 
 def pieces(offset: int, size: int, chunk_bytes: int) -> Iterator[tuple[int, int, int]]:

@@ -35,7 +35,7 @@ class Checksums:
     def __init__(self, size: int, chunk_bytes: int) -> None:
         chunks = -(-size // chunk_bytes)
         self.leaves = array("I", bytes(4)) * chunks
-        """Of the chunks in :attr:`bits`."""
+        """Valid for the chunks in :attr:`bits`."""
         self.bits = bytearray(runs.bitmap_bytes(chunks))
         self._size = size
         self._chunk_bytes = chunk_bytes

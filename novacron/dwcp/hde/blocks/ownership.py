@@ -15,7 +15,7 @@ from typing import Final
 
 _MARK: Final = "user.novacron.tenant"
 _NO_MARKS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EPERM})
-"""What file systems without extended attributes answer."""
+"""The errors of file systems without extended attributes."""
 
 
 def mark(descriptor: int, tenant: str) -> None:

@@ -21,6 +21,7 @@ from novacron.network.errors import PeerUnknownError
 from tests.dwcp.amst.pair import CHUNK, OneSide, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
+from tests.sampling import share
 
 MakeCertificates = Callable[[int], Certificates]
 
@@ -30,6 +31,7 @@ def eager_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """A test does not take seconds; everything is recorded soon."""
     monkeypatch.setattr(incoming_file, "CHECKPOINT_SECONDS", 0.01)
     monkeypatch.setattr(incoming_file, "_LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(incoming_file, "HAVE_CHUNKS", 13)  # so that resuming takes several pages
 
 
 async def wait_recorded(nodes: Pair, size: int) -> None:
@@ -52,7 +54,7 @@ async def test_a_lost_link_is_made_again_and_only_what_is_missing_moves(
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", share(range(6), 2))
 async def test_a_link_lost_again_and_again_costs_no_byte_and_no_file(
     tmp_path: Path, certificates: MakeCertificates, seed: int
 ) -> None:

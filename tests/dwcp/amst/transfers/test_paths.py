@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from novacron.dwcp.amst.transfers.paths import Confinement, Place, fault_of_name, fault_of_path
 from novacron.dwcp.errors import PathDeniedError, TargetWriteError
+from tests.sampling import examples
 
 OLD = "a" * 255
 
@@ -282,7 +283,7 @@ AWKWARD = st.sampled_from(
 PARTS = st.lists(st.one_of(AWKWARD, st.text(max_size=5)), max_size=8)
 
 
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=300)
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(300))
 @given(
     parts=PARTS, absolute=st.sampled_from(["", "first", "second", "outside"]), into=st.booleans()
 )
