@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING
+import time
 
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action
+from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
 from novacron.cli.tables import as_json, table
+from novacron.security.access import resources
+from novacron.security.access.policy import RULES, decide
+from novacron.security.access.roles import Principal, Role
 
-if TYPE_CHECKING:
-    from novacron.security.access.roles import Principal
-
-ROLES = ("viewer", "operator", "admin", "node", "join")
+ROLES = tuple(role.value for role in Role)
 
 
 def register(subparsers: Subparsers) -> None:
@@ -74,44 +74,24 @@ def register(subparsers: Subparsers) -> None:
 
 
 def list_actions(args: argparse.Namespace) -> int:
-    from novacron.security.access.policy import RULES
-
     found = [
-        {
-            "action": action,
-            "role": rule.role.value if rule.role is not None else None,
-            "node": rule.node,
-            "changes": rule.changes,
-            "resources": list(rule.resources),
-        }
+        {"action": action, **rule._asdict(), "resources": list(rule.resources)}
         for action, rule in sorted(RULES.items())
     ]
-    if args.json:
-        print(as_json({"roles": list(ROLES), "actions": found}))
-    else:
-        columns = ("action", "role", "node", "changes", "resources")
-        print(table(columns, [[entry[column] for column in columns] for entry in found]))
-    return 0
+    text = table(list(found[0]), [list(entry.values()) for entry in found])
+    return report(args, {"roles": ROLES, "actions": found}, text)
 
 
 def check_action(args: argparse.Namespace) -> int:
-    from novacron.security.access.policy import RULES, decide
-    from novacron.security.access.roles import Role
-
     if args.name not in RULES:
         raise ArgumentError(
             f"there is no action {args.name[:64]!r}",
             why="no rule speaks of it, so it is denied to everybody",
             remedy="`novacron access list` prints what there is",
         )
-    if args.role:
-        from novacron.security.access.roles import Principal
-
-        principal = Principal("role", args.role, Role(args.role))
-    else:
-        principal = _of_token(args)
-    resources = None if args.resource is None else [_resource(text) for text in args.resource]
-    decision = decide(principal, args.name, resources)
+    principal = Principal("role", args.role, Role(args.role)) if args.role else _of_token(args)
+    concerned = None if args.resource is None else [_resource(text) for text in args.resource]
+    decision = decide(principal, args.name, concerned)
     if args.json:
         print(as_json({**decision._asdict(), "resources": list(principal.resources)}))
     else:
@@ -122,30 +102,23 @@ def check_action(args: argparse.Namespace) -> int:
 
 
 def _of_token(args: argparse.Namespace) -> Principal:
-    from novacron.security.access.roles import Principal, Role
-    from novacron.security.access.tokens import Tokens
-
-    tokens = Tokens(StoredNode(args, change=False).directory)
-    tokens.open_blocking(create=False)
-    found = next((entry for entry in tokens.list() if entry["id"] == args.token), None)
+    found = StoredNode(args, change=False).tokens().find(args.token)
     if found is None:
         raise ArgumentError(
             f"there is no token {args.token[:32]!r}",
             why="none of this node's has this id",
             remedy="list them with `novacron token list`; name a role for one of the cluster's",
         )
-    if found["state"] != "active":
+    if (state := found.state(time.time())) != "active":
         raise ArgumentError(
             f"the token {args.token} may do nothing",
-            why=f"it is {found['state']}",
+            why=f"it is {state}",
             remedy="make another with `novacron token create`",
         )
-    return Principal("token", args.token, Role(found["role"]), tuple(found["resources"]))
+    return Principal("token", args.token, found.role, found.resources)
 
 
 def _resource(text: str) -> str:
-    from novacron.security.access import resources
-
     kind, colon, name = text.partition(":")
     if not colon or kind not in resources.KINDS or not name:
         raise ArgumentError(

@@ -5,17 +5,32 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from novacron.cli import audit_anchors
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.parser import version as release
-from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, duration
+from novacron.cli.stored import (
+    ArgumentError,
+    StoredNode,
+    Subparsers,
+    add_action,
+    duration,
+    new_file,
+    report,
+)
 from novacron.cli.tables import as_json, table
-from novacron.security.audit.export import COLUMNS, FORMATS, Selection
+from novacron.security.audit.export import FORMATS, Selection, header, render
+from novacron.security.audit.files import audit_files
+from novacron.security.audit.record import COLUMNS
+from novacron.security.storage import (
+    disk_errors,
+)
 
 
 def register(subparsers: Subparsers) -> None:
@@ -147,7 +162,6 @@ def _add_after(parser: argparse.ArgumentParser) -> None:
 
 
 def verify_log(args: argparse.Namespace) -> int:
-    from novacron.security.audit.files import audit_files
     from novacron.security.audit.head import AuditHead
     from novacron.security.audit.verification import verify
 
@@ -195,45 +209,18 @@ def show_log(args: argparse.Namespace) -> int:
         record = _record(line)
         if record is not None and selection.takes(record):
             newest.append(record)
-    if args.json:
-        print(as_json({"records": list(newest)}))
-        return 0
     columns = ("seq", "time", "action", "actor", "target", "outcome", "source")
     rows = [[record.get(column) for column in columns] for record in newest]
-    print(table(columns, rows, least=("source",)))
-    return 0
+    return report(args, {"records": list(newest)}, table(columns, rows, least=("source",)))
 
 
 def export_log(args: argparse.Namespace) -> int:
-    import os
-
     node = StoredNode(args, change=False)
     if args.output:
-        try:
-            descriptor = os.open(
-                args.output, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
-            )
-        except OSError as exc:
-            raise ArgumentError(
-                f"cannot create {args.output}",
-                why=exc.strerror or type(exc).__name__,
-                remedy="name a file that does not exist, in a directory you may write to",
-            ) from exc
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                count, damaged = _copy(node.directory.audit, args, file.write)
-        except BaseException as exc:
-            # Half of it would pass for all of it: what is there verifies.
-            os.unlink(args.output)
-            if isinstance(exc, OSError):
-                raise ArgumentError(
-                    f"cannot write {args.output}",
-                    why=exc.strerror or type(exc).__name__,
-                    remedy="free space there, or name a file on another file system",
-                ) from exc
-            raise
+        with new_file(args.output) as file:
+            count, damaged = _copy(node.directory.audit, args, file.write)
         document = {"records": count, "damaged": damaged, "file": args.output}
-        print(as_json(document) if args.json else f"{count} records are in {args.output}.")
+        report(args, document, f"{count} records are in {args.output}.")
     else:
         count, damaged = _copy(node.directory.audit, args, sys.stdout.buffer.write)
         sys.stdout.buffer.flush()
@@ -248,8 +235,6 @@ def _copy(
     directory: Path, args: argparse.Namespace, write: Callable[[bytes], object]
 ) -> tuple[int, int]:
     """The records that were written, and the lines that could not be."""
-    from novacron.security.audit.export import header, render
-
     selection, version = _selection(args), release()
     # A copy of everything has the damaged lines too: whoever verifies it must find them.
     faithful = args.format == "jsonl" and selection.is_everything
@@ -293,9 +278,6 @@ def _selection(args: argparse.Namespace) -> Selection:
 
 def moment(text: str) -> float:
     """Seconds since the epoch of a date, a time, or a duration before now; for argparse."""
-    import time
-    from datetime import UTC, datetime
-
     if text[-1:] in "smhd" and text[:-1].replace(".", "", 1).isdecimal():
         return time.time() - duration(text)
     try:
@@ -308,14 +290,6 @@ def moment(text: str) -> float:
 
 
 def _lines(directory: Path) -> Iterator[bytes]:
-    from novacron.security.audit.files import audit_files
-    from novacron.security.errors import storage_failure
-
     for path in audit_files(directory):
-        try:
-            with path.open("rb") as file:
-                for line in file:
-                    if line.endswith(b"\n"):
-                        yield line[:-1]
-        except OSError as exc:
-            raise storage_failure("read", path, exc) from exc
+        with disk_errors("read", path), path.open("rb") as file:
+            yield from (line[:-1] for line in file if line.endswith(b"\n"))

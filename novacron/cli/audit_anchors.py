@@ -1,9 +1,8 @@
-"""``novacron audit anchors``, and the anchors that ``novacron audit verify`` holds a log against."""
+"""``novacron audit anchors`` and ``audit verify --anchors``: the checkpoints of the audit log."""
 
 from __future__ import annotations
 
 import argparse
-from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -14,7 +13,7 @@ from novacron.cli.tables import as_json, table
 from novacron.errors import NotFoundError, SecurityError
 
 if TYPE_CHECKING:
-    from novacron.security.audit.anchors import AuditAnchor
+    from novacron.security.audit.checkpoints import AuditCheckpoint
     from novacron.security.audit.verification import Verification
 
 
@@ -102,8 +101,10 @@ def _ask(args: argparse.Namespace, node_id: str) -> Any:
     return answer
 
 
-def chosen_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[AuditAnchor] | None:
-    """What the log is to be held against; None: nothing.
+def chosen_anchors(
+    args: argparse.Namespace, node: StoredNode | None
+) -> list[AuditCheckpoint] | None:
+    """The checkpoints to verify the log against; None without --anchors.
 
     Args:
       node: Whose log it is; None where --path says which.
@@ -118,12 +119,12 @@ def chosen_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[Au
                 "cannot use --node", why="only --anchors has use for it", remedy="leave it out"
             )
         return None
-    from novacron.security.audit.anchors import read_anchors, read_anchors_file
+    from novacron.security.audit.checkpoints import read_anchors, read_anchors_file
 
-    node_id = args.node or ("" if node is None else _own_id(node))
+    node_id = args.node or ("" if node is None else node.node_id())
     if args.anchors:
         found = read_anchors_file(Path(args.anchors))
-        nodes = Counter(anchor.node_id for anchor in found)
+        nodes = {anchor.node_id for anchor in found}
         if not node_id and len(nodes) == 1:
             node_id = next(iter(nodes))
     elif node_id:
@@ -138,21 +139,15 @@ def chosen_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[Au
     return [anchor for anchor in found if anchor.node_id == node_id]
 
 
-def _own_id(node: StoredNode) -> str:
-    from novacron.cli.database import node_id_of
-
-    return str(node_id_of(node))
-
-
 def complaint(found: Verification) -> str:
-    """What is to be said of a log in which something is wrong."""
+    """The closing sentence for a log that failed its verification."""
     if found.anchors is not None and not found.anchors["comparable"] and len(found.problems) == 1:
         return "Its chain is whole, and no anchor proves that it is the one that was written."
     return "The log was changed; see docs/runbook/audit-broken.md."
 
 
 def verdict(found: Verification) -> str:
-    """What the anchors say where nothing is wrong; empty: nothing was held against any."""
+    """How far the checkpoints prove a log that passed; empty if none were compared."""
     if found.anchors is None or not found.ok:
         return ""
     newest = found.anchors["newest_fitting"]

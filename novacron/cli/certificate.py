@@ -8,9 +8,18 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from novacron import documents
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode, Subparsers, add_action
-from novacron.cli.tables import as_json, pairs
+from novacron.cli.stored import (
+    ArgumentError,
+    NoNodeError,
+    StoredNode,
+    Subparsers,
+    add_action,
+    report,
+)
+from novacron.cli.tables import as_json, pairs, table
+from novacron.errors import SecurityError
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -113,8 +122,6 @@ def register(subparsers: Subparsers) -> None:
 
 
 def show_certificate(args: argparse.Namespace) -> int:
-    from novacron import documents
-    from novacron.errors import SecurityError
     from novacron.security.pki import inspection
     from novacron.security.pki.joined_material import read_joined
 
@@ -127,10 +134,7 @@ def show_certificate(args: argparse.Namespace) -> int:
     chain = inspection.load_certificates(read(path), str(path), "security.certificate")
     roots = inspection.load_certificates(read(ca_path), str(ca_path), "security.ca_certificate")
     if args.pem:
-        from cryptography.hazmat.primitives import serialization
-
-        for certificate in chain:
-            print(certificate.public_bytes(serialization.Encoding.PEM).decode(), end="")
+        print(b"".join(map(inspection.as_pem, chain)).decode(), end="")
         return 0
     now = time.time()
     where = str(path)
@@ -138,7 +142,7 @@ def show_certificate(args: argparse.Namespace) -> int:
         lambda: inspection.check_dates(chain[0], where, "security.certificate", now),
         lambda: inspection.check_dates(roots[0], str(ca_path), "security.ca_certificate", now),
         lambda: inspection.check_purposes(chain, where, "security.certificate"),
-        lambda: inspection.check_name(chain[0], _node_id(node), where, "security.certificate"),
+        lambda: inspection.check_name(chain[0], node.node_id(), where, "security.certificate"),
         lambda: inspection.check_chain(chain, roots, where, "security.ca_certificate", now),
     ]
     if not outside:
@@ -170,8 +174,6 @@ def show_certificate(args: argparse.Namespace) -> int:
 
 
 def renew_certificate(args: argparse.Namespace) -> int:
-    from novacron import documents
-
     node = StoredNode(args, change=True)
     settings = node.settings
     if settings.security.certificate is not None:
@@ -182,20 +184,18 @@ def renew_certificate(args: argparse.Namespace) -> int:
             key="security.certificate",
         )
     if (node.directory.pki / "joined.json").exists():
-        return _renew_by_peers(args)
-    source = own_material(node)
-    node.record("certificate.renew", "certificate")
-    material = source.material(force=True)
-    found = {"serial": material.serial, "not_after": documents.to_text(material.not_after)}
-    if args.json:
-        print(as_json(found))
+        found = _renew_by_peers(args)
     else:
-        print(f"New certificate {found['serial']}, valid until {found['not_after']}.")
-    return 0
+        source = own_material(node)
+        node.record("certificate.renew", "certificate")
+        material = source.material(force=True)
+        found = {"serial": material.serial, "not_after": documents.to_text(material.not_after)}
+    text = f"New certificate {found['serial']}, valid until {found['not_after']}."
+    return report(args, found, text)
 
 
 def own_material(node: StoredNode) -> OwnMaterial:
-    """What issues the node's certificate, where it holds the authority."""
+    """The source of the certificate of a node that holds its own authority."""
     from novacron.security.pki.names import certificate_names
     from novacron.security.pki.own_material import OwnMaterial
 
@@ -206,11 +206,11 @@ def own_material(node: StoredNode) -> OwnMaterial:
         settings.api.listen_address,
     )
     return OwnMaterial(
-        node.directory, settings.security, _node_id(node), node.keyring(), names, time.time
+        node.directory, settings.security, node.node_id(), node.keyring(), names, time.time
     )
 
 
-def _renew_by_peers(args: argparse.Namespace) -> int:
+def _renew_by_peers(args: argparse.Namespace) -> Any:
     from novacron.cli.client import NodeNotRunningError, client_for
     from novacron.cli.context_file import LOCAL
 
@@ -225,62 +225,33 @@ def _renew_by_peers(args: argparse.Namespace) -> int:
             "does not run",
             remedy="start it; if its certificate has expired, join again: `novacron join`",
         ) from exc
-    found = client.post("certificate/renew", None, "renew the certificate")
-    if args.json:
-        print(as_json(found))
-    else:
-        print(f"New certificate {found['serial']}, valid until {found['not_after']}.")
-    return 0
+    return client.post("certificate/renew", None, "renew the certificate")
 
 
 def list_certificates(args: argparse.Namespace) -> int:
-    from novacron.cli.tables import table
-    from novacron.security.pki import roots
+    from novacron.security.pki import trust_bundle
     from novacron.security.pki.ledger import Ledger
 
     node = StoredNode(args, change=False)
     now = time.time()
     entries = Ledger(node.directory).read()
     authorities = node.directory.pki / "ca.pem"
-    document = roots.read(read(authorities), str(authorities)) if entries else None
-    former = document.forgotten() if document is not None else ()
+    bundle = trust_bundle.read(read(authorities), str(authorities)) if entries else None
+    former = bundle.forgotten() if bundle is not None else ()
     found = [entry.describe(now, former) for entry in entries]
-    if args.json:
-        print(as_json({"certificates": found}))
-        return 0
     columns = ("node_id", "serial", "state", "not_after", "names")
     rows = [[entry[column] for column in columns] for entry in found]
-    print(table(columns, rows, least=("serial", "names")))
-    return 0
+    return report(args, {"certificates": found}, table(columns, rows, least=("serial", "names")))
 
 
 def revoke_certificates(args: argparse.Namespace) -> int:
-    from novacron.cluster.founding import open_issuer
-
     node = StoredNode(args, change=True)
-    issuer = open_issuer(node.directory, node.settings, node.keyring)
+    issuer = node.issuer()
     node.record("certificate.revoke", f"certificate:{args.target[:64]}", reason=args.reason)
     serials = issuer.revoke(args.target, args.reason)
-    if args.json:
-        print(as_json({"revoked": serials}))
-    else:
-        print(f"Revoked {', '.join(serials) if serials else 'nothing: none of them is valid'}.")
-        print("A running node ends their sessions within two seconds and tells the others.")
-    return 0
-
-
-def _node_id(node: StoredNode) -> str:
-    from novacron.environment.identity import decode_identity
-
-    try:
-        return str(decode_identity(node.directory.identity.read_bytes()))
-    except (OSError, ValueError) as exc:
-        raise NoNodeError(
-            f"cannot read the node's identity {node.directory.identity}",
-            why=exc.strerror or "" if isinstance(exc, OSError) else str(exc),
-            remedy="restore it from a backup, or start the node once",
-            key="system.node_id",
-        ) from exc
+    text = f"Revoked {', '.join(serials) if serials else 'nothing: none of them is valid'}.\n"
+    text += "A running node ends their sessions within two seconds and tells the others."
+    return report(args, {"revoked": serials}, text)
 
 
 def _fingerprint(certificate: x509.Certificate) -> str:

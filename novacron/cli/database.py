@@ -150,15 +150,14 @@ def authorities_of(node: StoredNode) -> tuple[str, ...]:
       RootsError: the list of them is damaged.
     """
     from novacron.cli.certificate import read
-    from novacron.security.pki import inspection
-    from novacron.security.pki import roots as trust_roots
+    from novacron.security.pki import inspection, trust_bundle
 
     outside = node.settings.security.ca_certificate
     path = Path(outside) if outside else node.directory.pki / "ca.pem"
     data = read(path)
     roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
     trusted = [inspection.key_hash(root.public_key()) for root in roots]
-    document = None if outside else trust_roots.read(data, str(path))
+    document = None if outside else trust_bundle.read(data, str(path))
     if document is None:
         return tuple(trusted)
     return tuple(dict.fromkeys((document.cluster, *trusted, *document.former)))

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import argparse
 import shlex
+import sys
 
+from novacron.address import partition_address
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.tables import as_json
@@ -12,7 +14,7 @@ from novacron.config.options import add_configuration_options
 from novacron.text import decode
 
 DEFAULT_PORT = 7400
-"""Of the REST interface, unless ``api.port`` there says otherwise."""
+"""The port of the REST interface, unless ``api.port`` there says otherwise."""
 
 
 def register(subparsers: Subparsers) -> None:
@@ -78,13 +80,13 @@ def register(subparsers: Subparsers) -> None:
 
 def run(args: argparse.Namespace) -> int:
     from novacron import documents
-    from novacron.cluster.joining import join
+    from novacron.cluster.join import join
     from novacron.config import data_directory_for
     from novacron.config.options import load_beside_node
     from novacron.security.keys.references import register as hide
-    from novacron.security.pki import join_token
+    from novacron.security.pki import join_tokens
 
-    token = join_token.parse(args.token or _read_token(args.token_file))
+    token = join_tokens.parse(args.token or _read_token(args.token_file))
     hide(token.secret)
     settings = load_beside_node(args).settings
     outcome = join(
@@ -131,23 +133,18 @@ def _same_configuration(args: argparse.Namespace) -> str:
 def _address(text: str) -> tuple[str, int]:
     from novacron.cli.client import split_address
 
-    _, scheme, rest = text.rpartition("://")
-    if scheme and not text.startswith("https://"):
+    scheme, _, address = text.rstrip("/").rpartition("://")
+    if scheme not in ("", "https"):
         raise ArgumentError(
             f"cannot join by way of {text}",
             why="a node joins over TLS alone",
             remedy="write HOST:PORT",
         )
-    address = rest.rstrip("/")
-    bare = address.startswith("[") and address.endswith("]")
-    if bare or ":" not in address:
-        return address.strip("[]"), DEFAULT_PORT
-    return split_address(address)
+    host, port = partition_address(address)
+    return (host, DEFAULT_PORT) if port is None else split_address(address)
 
 
 def _read_token(path: str) -> str:
-    import sys
-
     try:
         if path == "-":
             return sys.stdin.readline()

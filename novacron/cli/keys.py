@@ -5,8 +5,10 @@ from __future__ import annotations
 import argparse
 
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.stored import StoredNode, Subparsers, add_action
+from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
 from novacron.cli.tables import as_json, pairs, table
+from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master_source import KeyReference
 
 
 def register(subparsers: Subparsers) -> None:
@@ -100,14 +102,12 @@ def register(subparsers: Subparsers) -> None:
 
 
 def show_status(args: argparse.Namespace) -> int:
-    from novacron.security.keys.providers import provider_for
-
     node = StoredNode(args, change=False)
     found = node.keyring().status()
     reference = node.settings.security.master_key
-    if reference.startswith("pkcs11:"):
-        provider = provider_for(reference, node.module_options())
-        found["module"] = provider.describe_master_key(reference)
+    options = ModuleOptions.of(node.settings.security, node.directory, insist=True)
+    if module := KeyReference(reference, options).module:
+        found["module"] = {"reference": reference, **module.describe()}
     if args.json:
         print(as_json(found))
         return 0
@@ -124,32 +124,21 @@ def show_status(args: argparse.Namespace) -> int:
 def make_master_key(args: argparse.Namespace) -> int:
     from novacron.config import data_directory_for
     from novacron.config.options import load_beside_node
-    from novacron.security.keys.pkcs11_options import ModuleOptions
-    from novacron.security.keys.providers import check_reference, provider_for
 
     settings = load_beside_node(args).settings
     directory = data_directory_for(settings)
-    options = ModuleOptions.of(settings.security, directory, insist=True)
-    provider = provider_for(args.to, options)
-    check_reference(args.to)
+    reference = KeyReference(args.to, ModuleOptions.of(settings.security, directory, insist=True))
     # On a node that has run it is recorded like any other key; before the first boot there is none.
     if directory.secrets.is_dir():
         StoredNode(args, change=True).record("key.make_master", "keyring", to=args.to)
-    made = provider.make_master_key(args.to)
-    if args.json:
-        print(as_json(made))
-    else:
-        print(
-            f"Made the master key {args.to}. Set security.master_key to it before the first boot; "
-            "on a node that has booted, run `novacron keys rotate --master --to` with it first."
-        )
-    return 0
+    text = (
+        f"Made the master key {args.to}. Set security.master_key to it before the first boot; "
+        "on a node that has booted, run `novacron keys rotate --master --to` with it first."
+    )
+    return report(args, reference.make(), text)
 
 
 def rotate_keys(args: argparse.Namespace) -> int:
-    from novacron.cli.stored import ArgumentError
-    from novacron.security.keys.providers import check_reference
-
     if args.to and not args.master:
         raise ArgumentError(
             "cannot use --to", why="it names a master key", remedy="add --master, or leave it out"
@@ -159,22 +148,14 @@ def rotate_keys(args: argparse.Namespace) -> int:
     if not args.master:
         node.record("key.rotate", "keyring")
         id = keyring.rotate()
-        print(as_json({"active": id}) if args.json else f"Data key {id} is in use now.")
-        return 0
-    if args.to:
-        # Before it is recorded: what is no reference may be a secret that was pasted here.
-        check_reference(args.to)
-    node.record("key.rotate_master", "keyring", to=args.to or "file:")
+        return report(args, {"active": id}, f"Data key {id} is in use now.")
+    # Checked before it is recorded: what is no reference may be a secret that was pasted here.
+    node.record("key.rotate_master", "keyring", to=KeyReference(args.to or "file:").text)
     keyring.rotate_master(args.to)
-    if args.json:
-        print(as_json({"master_key": args.to or node.settings.security.master_key}))
-    elif args.to:
-        print(
+    text = f"New master key in {node.directory.secrets / 'master.key'}. Copy it elsewhere again."
+    if args.to:
+        text = (
             f"The keyring opens with {args.to} as well now. Set security.master_key to it and reload "
             "the node (systemctl reload novacron); the one before then no longer opens it."
         )
-    else:
-        print(
-            f"New master key in {node.directory.secrets / 'master.key'}. Copy it elsewhere again."
-        )
-    return 0
+    return report(args, {"master_key": args.to or node.settings.security.master_key}, text)

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import argparse
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from novacron import documents
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.rotation import register as register_rotation
-from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action
-from novacron.cli.tables import as_json, pairs
+from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
+from novacron.cli.tables import pairs
 
 if TYPE_CHECKING:
     from novacron.config.schema import Settings
@@ -64,7 +66,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def init_authority(args: argparse.Namespace) -> int:
-    from novacron.cluster.founding import found
+    from novacron.cluster.first_node import found
     from novacron.config import data_directory_for
     from novacron.config.options import load_beside_node
 
@@ -79,28 +81,19 @@ def init_authority(args: argparse.Namespace) -> int:
         )
     made = found(directory, settings, name or "")
     description = _describe(directory, settings)
-    if args.json:
-        print(as_json({"made": made, **description}))
-        return 0
-    print("The authority was made." if made else "The authority is there already.")
-    print(pairs(description))
-    return 0
+    text = "The authority was made." if made else "The authority is there already."
+    return report(args, {"made": made, **description}, f"{text}\n{pairs(description)}")
 
 
 def show_authority(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     description = _describe(node.directory, node.settings)
-    print(as_json(description) if args.json else pairs(description))
-    return 0
+    return report(args, description, pairs(description))
 
 
 def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
-    from pathlib import Path
-
-    from novacron import documents
     from novacron.cli.certificate import read
-    from novacron.security.pki import inspection
-    from novacron.security.pki import roots as trust_roots
+    from novacron.security.pki import inspection, trust_bundle
     from novacron.security.pki.joined_material import read_joined
     from novacron.security.pki.ledger import Ledger
 
@@ -109,7 +102,7 @@ def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
     path = Path(outside) if outside else directory.pki / "ca.pem"
     data = read(path)
     roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
-    document = None if outside else trust_roots.read(data, str(path))
+    bundle = None if outside else trust_bundle.read(data, str(path))
     found: dict[str, Any] = {
         "authority": inspection.key_hash(roots[0].public_key()),
         "name": inspection.authority_name(roots[0]),
@@ -118,10 +111,10 @@ def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
         "not_after": documents.to_text(roots[0].not_valid_after_utc.timestamp()),
         "revocation_list": _list_number(directory, roots),
     }
-    if document is not None:
-        found["roots"] = document.number
-        found["stage"] = document.stage
-        found["cluster"] = document.cluster
+    if bundle is not None:
+        found["roots"] = bundle.number
+        found["stage"] = bundle.stage
+        found["cluster"] = bundle.cluster
         found["also_trusted"] = [inspection.key_hash(each.public_key()) for each in roots[1:]]
     if joined:
         found["joined"] = documents.to_text(joined.since)

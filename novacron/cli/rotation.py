@@ -7,8 +7,9 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
+from novacron.cli.certificate import own_material
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.stored import StoredNode, Subparsers, add_action, duration
+from novacron.cli.stored import StoredNode, Subparsers, add_action, duration, report
 from novacron.cli.tables import as_json, pairs, table
 
 if TYPE_CHECKING:
@@ -16,8 +17,6 @@ if TYPE_CHECKING:
 
 LOOK_EVERY = 0.5
 """Seconds between looks while ``status --wait`` waits; nodes report within about two."""
-BEHIND = 1
-"""Exit code of ``status`` while a node is not ready for the next step."""
 
 
 def register(actions: Subparsers) -> None:
@@ -77,9 +76,7 @@ def register(actions: Subparsers) -> None:
         ],
         {
             "0": "every node is ready for the next step, or no rotation is going on",
-            str(
-                BEHIND
-            ): "a node is not ready; or failed, and standard error says what, why and what to do",
+            "1": "a node is not ready; or failed, and standard error says what, why and what to do",
         },
     )
     status.add_argument(
@@ -138,10 +135,10 @@ def register(actions: Subparsers) -> None:
 
 
 def _open(args: argparse.Namespace, *, change: bool) -> tuple[StoredNode, Rotation]:
-    from novacron.cluster.founding import open_rotation
+    from novacron.security.pki.rotation import Rotation
 
     node = StoredNode(args, change=change)
-    return node, open_rotation(node.directory, node.settings, node.keyring)
+    return node, Rotation(node.issuer())
 
 
 def _record(node: StoredNode, step: str, rotation: Rotation, **details: object) -> None:
@@ -180,7 +177,7 @@ def show_rotation(args: argparse.Namespace) -> int:
         time.sleep(LOOK_EVERY)
         progress = rotation.progress()
     _print(args, progress)
-    return BEHIND if progress.behind else 0
+    return 1 if progress.behind else 0
 
 
 def issue_anew(args: argparse.Namespace) -> int:
@@ -200,7 +197,7 @@ def finish_rotation(args: argparse.Namespace) -> int:
     node, rotation = _open(args, change=True)
     behind = [each.node_id for each in rotation.progress().behind]
     _record(node, "finish", rotation, forced=args.force, behind=behind)
-    progress, voided = rotation.finish(lambda: _renew_own(node), force=args.force)
+    progress, voided = rotation.finish(lambda: own_material(node).material(), force=args.force)
     if args.json:
         left = behind if args.force else []
         print(as_json({**progress.describe(), "revoked_tokens": voided, "left_behind": left}))
@@ -226,20 +223,10 @@ def abort_rotation(args: argparse.Namespace) -> int:
     )
 
 
-def _renew_own(node: StoredNode) -> None:
-    from novacron.cli.certificate import own_material
-
-    own_material(node).material()
-
-
 def _done(args: argparse.Namespace, progress: Progress, sentence: str) -> int:
-    if args.json:
-        print(as_json(progress.describe()))
-        return 0
-    print(sentence)
     if progress.stage != "none":
-        print("Next: novacron pki rotate status --wait 5m, then " + progress.next)
-    return 0
+        sentence += f"\nNext: novacron pki rotate status --wait 5m, then {progress.next}"
+    return report(args, progress.describe(), sentence)
 
 
 def _print(args: argparse.Namespace, progress: Progress) -> None:

@@ -1,22 +1,25 @@
-"""What a node keeps, for the commands that work on it without the node."""
+"""A node's data directory, opened for the commands that work without a running node."""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeAlias
 
 from novacron.cli.manual import Formatter, manual
+from novacron.cli.tables import as_json
 from novacron.config.options import add_configuration_options
 from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityError
 
 if TYPE_CHECKING:
     from novacron.config.schema import Settings
     from novacron.data_directory import DataDirectory
-    from novacron.security.audit.log import AuditLog
+    from novacron.security.access.tokens import Tokens
     from novacron.security.keys.keyring import Keyring
-    from novacron.security.keys.pkcs11_options import ModuleOptions
+    from novacron.security.pki.issuer import Issuer
+    from novacron.security.pki.join_tokens import JoinTokens
 
 Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
@@ -103,41 +106,60 @@ class StoredNode:
                 key="system.data_dir",
             )
 
-    def audit(self) -> AuditLog:
-        from novacron.security.audit.log import AuditLog
+    def node_id(self) -> str:
+        """The node's id. Raises NoNodeError if it cannot be read."""
+        from novacron.environment.identity import decode_identity
 
-        settings = self.settings.security
-        return AuditLog(
-            self.directory,
-            settings.audit_max_bytes,
-            settings.audit_on_failure,
-            keep_files=settings.audit_keep_files,
-            keep_days=settings.audit_keep_days,
-        )
+        try:
+            return decode_identity(self.directory.identity.read_bytes())
+        except (OSError, ValueError) as exc:
+            raise NoNodeError(
+                f"cannot read the node's identity {self.directory.identity}",
+                why=exc.strerror or "" if isinstance(exc, OSError) else str(exc),
+                remedy="restore it from a backup, or start the node once",
+                key="system.node_id",
+            ) from exc
 
     def keyring(self) -> Keyring:
-        """The open keyring."""
+        """The open keyring. A PIN that a hardware module refused before is tried once more."""
         from novacron.security.keys.keyring import Keyring
 
-        settings = self.settings.security
-        keyring = Keyring(
-            self.directory,
-            settings.master_key,
-            settings.key_rotation_days,
-            options=self.module_options(),
-        )
+        keyring = Keyring.of(self.settings.security, self.directory, insist=True)
         keyring.open(create=False)
         return keyring
 
-    def module_options(self) -> ModuleOptions:
-        """How to reach a hardware module; a PIN that was refused before is tried once more."""
-        from novacron.security.keys.pkcs11_options import ModuleOptions
+    def tokens(self) -> Tokens:
+        from novacron.security.access.tokens import Tokens
 
-        return ModuleOptions.of(self.settings.security, self.directory, insist=True)
+        tokens = Tokens(self.directory)
+        tokens.open_blocking(create=False)
+        return tokens
+
+    def join_tokens(self) -> JoinTokens:
+        from novacron.security.pki.join_tokens import JoinTokens
+
+        return JoinTokens(self.directory)
+
+    def issuer(self) -> Issuer:
+        """The issuer of certificates. Raises NotAuthorityError if this node holds no authority."""
+        from novacron.security.pki.issuer import Issuer, check_holds_authority
+        from novacron.security.pki.revocations import Revocations
+
+        directory, settings = self.directory, self.settings.security
+        check_holds_authority(directory, settings)
+        revocations = Revocations(directory)
+        issuer = Issuer(
+            directory, settings, self.keyring(), self.join_tokens(), revocations, self.node_id()
+        )
+        roots = issuer.authority.certificates()
+        revocations.open_blocking(issuer.authority.hashes(), lambda: roots)
+        return issuer
 
     def record(self, action: str, target: str, **details: object) -> None:
         """Note in the audit log what is about to be done."""
-        audit = self.audit()
+        from novacron.security.audit.log import AuditLog
+
+        audit = AuditLog.of(self.settings.security, self.directory)
         try:
             audit.append_blocking(action, f"cli:{user_name()}", target, details=details)
         finally:
@@ -145,7 +167,7 @@ class StoredNode:
 
 
 def user_name() -> str:
-    """Whose process this is; behind sudo, who called it."""
+    """The user of this process and, behind sudo, the user who called it."""
     import pwd
 
     caller = os.environ.get("SUDO_USER")
@@ -169,3 +191,34 @@ def duration(text: str) -> float:
             "write 90s, 30m, 12h or 30d; at least a second, at most 3650d"
         )
     return seconds
+
+
+def report(args: argparse.Namespace, document: Any, text: str) -> int:
+    """Print a command's result: *document* with --json, else *text*. Returns the exit code 0."""
+    print(as_json(document) if args.json else text)
+    return 0
+
+
+@contextlib.contextmanager
+def new_file(path: str) -> Iterator[BinaryIO]:
+    """Create *path* with mode 0600. After a failure it is removed: a part could pass for the whole."""
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    except OSError as exc:
+        raise ArgumentError(
+            f"cannot create {path}",
+            why=exc.strerror or type(exc).__name__,
+            remedy="name a file that does not exist, in a directory you may write to",
+        ) from exc
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+    except BaseException as exc:
+        os.unlink(path)
+        if not isinstance(exc, OSError):
+            raise
+        raise ArgumentError(
+            f"cannot write {path}",
+            why=exc.strerror or type(exc).__name__,
+            remedy="free space there, or name a file on another file system",
+        ) from exc

@@ -3,14 +3,32 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import sys
-from typing import TextIO
+from collections.abc import Callable, Iterator
+from typing import Any
+from urllib.parse import quote
 
+from novacron.address import host_of, is_loopback
+from novacron.cli.client import (
+    NodeUnreachableError,
+    add_address_options,
+    client_for,
+    running_address,
+)
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.stored import StoredNode, Subparsers, add_action, duration
-from novacron.cli.tables import as_json, table
-from novacron.data_directory import DataDirectory
+from novacron.cli.stored import (
+    ArgumentError,
+    StoredNode,
+    Subparsers,
+    add_action,
+    duration,
+    new_file,
+    report,
+)
+from novacron.cli.tables import table
+from novacron.errors import ApiError
 
 _ROOM = 512
 """Bytes. The longest token, a node's, has 136."""
@@ -102,10 +120,6 @@ def register(subparsers: Subparsers) -> None:
         help="narrow it to tenant:NAME or directory:/PATH, with * at the end for all that begin so; "
         "may be given several times (default: everything the role gives)",
     )
-    create.add_argument(
-        "--output", metavar="FILE", help="write it to a new file with mode 0600, do not print it"
-    )
-    _add_cluster(create)
     create.set_defaults(run=create_token)
 
     listing = add_action(
@@ -115,7 +129,6 @@ def register(subparsers: Subparsers) -> None:
         "List every token, and those that expired or were revoked in the last 30 days.",
         [("novacron token list --json", "for scripts")],
     )
-    _add_cluster(listing)
     listing.set_defaults(run=list_tokens)
 
     rotate = add_action(
@@ -144,10 +157,6 @@ def register(subparsers: Subparsers) -> None:
         metavar="TIME",
         help="how long the token is valid from now on (default: as long as before)",
     )
-    rotate.add_argument(
-        "--output", metavar="FILE", help="write it to a new file with mode 0600, do not print it"
-    )
-    _add_cluster(rotate)
     rotate.set_defaults(run=rotate_token)
 
     revoke = add_action(
@@ -158,82 +167,103 @@ def register(subparsers: Subparsers) -> None:
         [("novacron token revoke 5f0c2b9d41e7a836", "by the id that `list` shows")],
     )
     revoke.add_argument("id", metavar="ID", help="the id, not the token")
-    _add_cluster(revoke)
     revoke.set_defaults(run=revoke_token)
 
-
-def _add_cluster(parser: argparse.ArgumentParser) -> None:
-    from novacron.cli.client import add_address_options
-
-    parser.add_argument(
-        "--cluster",
-        action="store_true",
-        help="tokens of every node that shares the running node's database",
-    )
-    add_address_options(parser)
+    for action in (create, rotate):
+        action.add_argument(
+            "--output",
+            metavar="FILE",
+            help="write it to a new file with mode 0600, do not print it",
+        )
+    for action in (create, listing, rotate, revoke):
+        action.add_argument(
+            "--cluster",
+            action="store_true",
+            help="tokens of every node that shares the running node's database",
+        )
+        add_address_options(action)
 
 
 def create_token(args: argparse.Namespace) -> int:
     from novacron.security.access.resources import EVERYTHING, check_patterns
 
     _check_arguments(args)
-    if args.role == "node":
-        return _create_join_token(args)
     resources = list(check_patterns(args.resource or EVERYTHING))
-    made = _create_shared if args.cluster else _create_here
-    id, secret = made(args, resources)
-    if args.json:
-        document = {"id": id, "name": args.name, "role": args.role, "resources": resources}
-        print(as_json(document if args.output else {**document, "token": secret}))
-    elif args.output:
-        print(f"Token {id} is in {args.output}.")
+    about = {"name": args.name, "role": args.role, "resources": resources}
+    # A token that cannot be recorded, or written down for its holder, is not left valid.
+    with _output(args.output) as write, contextlib.ExitStack() as undo:
+        if args.cluster:
+            client, wanted = client_for(args), {**about, "ttl": args.ttl, "scope": "cluster"}
+            created = client.post("tokens", wanted, "make the token")
+            id, secret = created["id"], created["secret"]
+            undo.callback(client.delete, _route(id), "revoke the token that could not be written")
+        elif args.role == "node":
+            node = StoredNode(args, change=True)
+            issuer = node.issuer()
+            authority = issuer.authority.hashes()[0]
+            about = {"role": "node", "authority": authority, "warnings": _join_warnings(node)}
+            id, secret = issuer.tokens.create_blocking(args.name or "", args.ttl, args.node_id)
+            undo.callback(issuer.tokens.revoke_blocking, id)
+            secret += f"_{authority}"
+            node.record("token.create", f"token:{id}", name=args.name or "", role="node")
+        else:
+            node = StoredNode(args, change=True)
+            tokens = node.tokens()
+            id, secret = tokens.create_blocking(args.name, args.role, args.ttl, resources)
+            undo.callback(tokens.revoke_blocking, id)
+            node.record("token.create", f"token:{id}", **about)
+        write(secret)
+        undo.pop_all()
+    for warning in () if args.json else about.get("warnings", ()):
+        print(f"novacron: {warning}", file=sys.stderr)
+    return _hand_over(args, {"id": id, **about}, secret, f"Token {id}")
+
+
+def list_tokens(args: argparse.Namespace) -> int:
+    columns = ["id", "name", "role", "resources", "state", "created", "expires"]
+    if args.cluster:
+        answer = client_for(args).get("tokens")
+        if "cluster_unavailable" in answer:
+            raise NodeUnreachableError(
+                "cannot list the cluster's tokens",
+                why=str(answer["cluster_unavailable"]),
+                remedy="try again later; without --cluster the node's own are listed",
+            )
+        found = [entry for entry in answer["tokens"] if entry["scope"] == "cluster"]
+        columns.append("created_by")
     else:
-        print(secret)
-    return 0
+        node = StoredNode(args, change=False)
+        found = node.tokens().list() + node.join_tokens().list()
+    rows = [[entry[column] for column in columns] for entry in found]
+    return report(args, {"tokens": found}, table(columns, rows, least=("created", "resources")))
 
 
-def _create_here(args: argparse.Namespace, resources: list[str]) -> tuple[str, str]:
-    from novacron.security.access.tokens import Tokens
-
-    node = StoredNode(args, change=True)
-    tokens = Tokens(node.directory)
-    created = tokens.create_blocking(args.name, args.role, args.ttl, resources)
-    try:
-        details = {"name": args.name, "role": args.role, "resources": resources}
-        node.record("token.create", f"token:{created.id}", **details)
-        if args.output:
-            _write_new(args.output, created.secret)
-    except BaseException:
-        # A token nobody has, or nobody knows of, is not left valid.
-        tokens.revoke_blocking(created.id)
-        raise
-    return created.id, created.secret
+def rotate_token(args: argparse.Namespace) -> int:
+    with _output(args.output) as write:
+        if args.cluster:
+            route, wanted = _route(args.id) + "/rotate", {"grace": args.grace, "ttl": args.ttl}
+            secret = client_for(args).post(route, wanted, "rotate the token")["secret"]
+        else:
+            node = StoredNode(args, change=True)
+            node.record("token.rotate", f"token:{args.id[:32]}", grace=args.grace)
+            secret = node.tokens().rotate_blocking(args.id, args.grace, args.ttl).secret
+        write(secret)
+    about = {"id": args.id, "grace": args.grace}
+    return _hand_over(args, about, secret, f"The new secret of token {args.id}")
 
 
-def _create_shared(args: argparse.Namespace, resources: list[str]) -> tuple[str, str]:
-    from novacron.cli.client import client_for
-
-    client = client_for(args)
-    wanted = {
-        "name": args.name,
-        "role": args.role,
-        "ttl": args.ttl,
-        "resources": resources,
-        "scope": "cluster",
-    }
-    created = client.post("tokens", wanted, "make the token")
-    try:
-        if args.output:
-            _write_new(args.output, created["secret"])
-    except BaseException:
-        client.delete(f"tokens/{created['id']}", "revoke the token that could not be written")
-        raise
-    return created["id"], created["secret"]
+def revoke_token(args: argparse.Namespace) -> int:
+    if args.cluster:
+        client_for(args).delete(_route(args.id), "revoke the token")
+    else:
+        node = StoredNode(args, change=True)
+        node.record("token.revoke", f"token:{args.id[:32]}")
+        joins = node.join_tokens()
+        (joins if joins.find(args.id) else node.tokens()).revoke_blocking(args.id)
+    return report(args, {"revoked": args.id}, f"Token {args.id} is not valid any more.")
 
 
 def _check_arguments(args: argparse.Namespace) -> None:
-    from novacron.cli.stored import ArgumentError
-
     if args.node_id is not None and args.role != "node":
         raise ArgumentError(
             "cannot use --node-id", why="only --role node has use for it", remedy="leave it out"
@@ -252,173 +282,51 @@ def _check_arguments(args: argparse.Namespace) -> None:
         )
 
 
-def _create_join_token(args: argparse.Namespace) -> int:
-    from novacron.cluster.founding import in_the_way, open_issuer
-    from novacron.security.pki.inspection import key_hash
-    from novacron.security.pki.join_tokens import DEFAULT_TTL, JoinTokens
-
-    node = StoredNode(args, change=True)
-    issuer = open_issuer(node.directory, node.settings, node.keyring)
-    authority = key_hash(issuer.authority.certificate().public_key())
-    warnings = in_the_way(node.settings, _listens_on(node.directory))
-    tokens = JoinTokens(node.directory)
-    id, secret = tokens.create_blocking(args.name or "", args.ttl or DEFAULT_TTL, args.node_id)
-    text = f"{secret}_{authority}"
+def _join_warnings(node: StoredNode) -> list[str]:
+    """Reasons why other nodes cannot join this one yet."""
+    api = node.settings.api
     try:
-        node.record("token.create", f"token:{id}", name=args.name or "", role="node")
-        if args.output:
-            _write_new(args.output, text)
-    except BaseException:
-        tokens.revoke_blocking(id)
-        raise
-    if args.json:
-        document = {"id": id, "role": "node", "authority": authority, "warnings": warnings}
-        print(as_json(document if args.output else {**document, "token": text}))
-        return 0
-    for warning in warnings:
-        print(f"novacron: {warning}", file=sys.stderr)
-    print(f"Token {id} is in {args.output}." if args.output else text)
-    return 0
-
-
-def _listens_on(directory: DataDirectory) -> str | None:
-    """The host of the running node's REST interface, if one runs."""
-    from novacron.cli.client import running_address, split_address
-    from novacron.errors import ApiError
-
-    try:
-        return split_address(running_address(directory))[0]
+        # A running node may have other settings than this command was given.
+        loopback = is_loopback(host_of(running_address(node.directory)))
     except ApiError:
-        return None
-
-
-def list_tokens(args: argparse.Namespace) -> int:
-    columns = ["id", "name", "role", "resources", "state", "created", "expires"]
-    if args.cluster:
-        from novacron.cli.client import NodeUnreachableError, client_for
-
-        answer = client_for(args).get("tokens")
-        if "cluster_unavailable" in answer:
-            raise NodeUnreachableError(
-                "cannot list the cluster's tokens",
-                why=str(answer["cluster_unavailable"]),
-                remedy="try again later; without --cluster the node's own are listed",
-            )
-        found = [entry for entry in answer["tokens"] if entry["scope"] == "cluster"]
-        columns.append("created_by")
-    else:
-        from novacron.security.access.tokens import Tokens
-        from novacron.security.pki.join_tokens import JoinTokens
-
-        node = StoredNode(args, change=False)
-        tokens = Tokens(node.directory)
-        tokens.open_blocking(create=False)
-        found = tokens.list() + JoinTokens(node.directory).list()
-    if args.json:
-        print(as_json({"tokens": found}))
-    else:
-        rows = [[entry[column] for column in columns] for entry in found]
-        print(table(columns, rows, least=("created", "resources")))
-    return 0
-
-
-def rotate_token(args: argparse.Namespace) -> int:
-    # The file first: a secret that could not be written down must not replace the one in use.
-    output = _open_new(args.output) if args.output else None
-    try:
-        secret = (_rotate_shared if args.cluster else _rotate_here)(args)
-    except BaseException:
-        if output is not None:
-            output.close()
-            os.unlink(args.output)
-        raise
-    if output is not None:
-        _fill(output, secret)
-    if args.json:
-        document = {"id": args.id, "grace": args.grace}
-        print(as_json(document if args.output else {**document, "token": secret}))
-    elif args.output:
-        print(f"The new secret of token {args.id} is in {args.output}.")
-    else:
-        print(secret)
-    return 0
-
-
-def _rotate_here(args: argparse.Namespace) -> str:
-    from novacron.security.access.tokens import Tokens
-
-    node = StoredNode(args, change=True)
-    tokens = Tokens(node.directory)
-    node.record("token.rotate", f"token:{args.id[:32]}", grace=args.grace)
-    return tokens.rotate_blocking(args.id, args.grace, args.ttl).secret
-
-
-def _rotate_shared(args: argparse.Namespace) -> str:
-    from urllib.parse import quote
-
-    from novacron.cli.client import client_for
-
-    wanted = {"grace": args.grace, "ttl": args.ttl}
-    path = f"tokens/{quote(args.id, safe='')}/rotate"
-    secret: str = client_for(args).post(path, wanted, "rotate the token")["secret"]
-    return secret
+        loopback = is_loopback(api.listen_address)
+    if api.tls == "off" or (api.tls == "auto" and loopback):
+        return [
+            "nobody can join yet: the REST interface has no TLS"
+            + (" and listens on loopback alone" if loopback else "")
+            + "; set api.listen_address to an address that others reach, or api.tls to on"
+        ]
+    return []
 
 
 def _grace(text: str) -> float:
     return 0.0 if text in ("0", "0s") else duration(text)
 
 
-def revoke_token(args: argparse.Namespace) -> int:
-    if args.cluster:
-        from urllib.parse import quote
-
-        from novacron.cli.client import client_for
-
-        client_for(args).delete(f"tokens/{quote(args.id, safe='')}", "revoke the token")
-    else:
-        from novacron.security.access.tokens import Tokens
-        from novacron.security.pki.join_tokens import JoinTokens
-
-        node = StoredNode(args, change=True)
-        joins = JoinTokens(node.directory)
-        tokens = joins if joins.knows(args.id) else Tokens(node.directory)
-        node.record("token.revoke", f"token:{args.id[:32]}")
-        tokens.revoke_blocking(args.id)
-    print(as_json({"revoked": args.id}) if args.json else f"Token {args.id} is not valid any more.")
-    return 0
+def _route(id: str) -> str:
+    return f"tokens/{quote(id, safe='')}"
 
 
-def _write_new(path: str, secret: str) -> None:
-    _fill(_open_new(path), secret)
+@contextlib.contextmanager
+def _output(path: str | None) -> Iterator[Callable[[str], object]]:
+    """Yield a function that writes a secret to the new file *path*, if there is one. Its room is
+    reserved first: a secret that may be the only valid one must not meet a full disk."""
+    if not path:
+        yield lambda secret: None
+        return
+    with new_file(path) as file:
+        try:
+            os.posix_fallocate(file.fileno(), 0, _ROOM)
+        except OSError as exc:
+            raise ArgumentError(
+                f"cannot write to {path}",
+                why=exc.strerror or type(exc).__name__,
+                remedy="free space there, or name a file on another file system; nothing was changed",
+            ) from exc
+        yield lambda secret: file.truncate(file.write(f"{secret}\n".encode()))
 
 
-def _fill(file: TextIO, secret: str) -> None:
-    with file:
-        file.write(secret + "\n")
-        file.truncate()
-
-
-def _open_new(path: str) -> TextIO:
-    """A file that was not there, with room for a token: what is put into it afterwards, perhaps when
-    it is the only secret that is valid, finds no full disk. :func:`_fill` cuts it to its length."""
-    from novacron.cli.stored import ArgumentError
-
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    except OSError as exc:
-        raise ArgumentError(
-            f"cannot create {path}",
-            why=exc.strerror or type(exc).__name__,
-            remedy="name a file that does not exist, in a directory you may write to",
-        ) from exc
-    try:
-        os.posix_fallocate(descriptor, 0, _ROOM)
-    except OSError as exc:
-        os.close(descriptor)
-        os.unlink(path)
-        raise ArgumentError(
-            f"cannot write to {path}",
-            why=exc.strerror or type(exc).__name__,
-            remedy="free space there, or name a file on another file system; nothing was changed",
-        ) from exc
-    return os.fdopen(descriptor, "w")
+def _hand_over(args: argparse.Namespace, about: dict[str, Any], secret: str, name: str) -> int:
+    if args.output:
+        return report(args, about, f"{name} is in {args.output}.")
+    return report(args, {**about, "token": secret}, secret)

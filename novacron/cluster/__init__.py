@@ -1,2 +1,7 @@
-"""Who the nodes are and what they share: joining, renewal and revocation, and where their audit logs
-stood when."""
+"""Who the nodes of a cluster are, and what they share.
+
+``first_node``, ``join``, ``separation``   commands that found a cluster, enter one, or split off a copy
+``trust``                                  the component that renews certificates and spreads revocations
+``tokens``, ``checkpointer``               API tokens and audit checkpoints in the shared database
+``state``, ``fence``                       the state that the nodes agree on, and fencing a host
+"""

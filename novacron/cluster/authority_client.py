@@ -9,13 +9,17 @@ from __future__ import annotations
 
 import contextlib
 import hmac
+import http.client
 import json
 import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
+from cryptography import x509
+
+from novacron.address import join_address
 from novacron.cluster.errors import (
     AuthorityUnreachableError,
     JoinAnswerError,
@@ -23,13 +27,10 @@ from novacron.cluster.errors import (
     NotTheInterfaceError,
     WrongAuthorityError,
 )
-from novacron.errors import NovaCronError, SecurityError
+from novacron.errors import NovaCronError
 from novacron.security.errors import CertificateError, ClockSetBackError
 from novacron.security.pki import inspection
-from novacron.security.pki.join_token import JoinTokenText
-
-if TYPE_CHECKING:
-    from cryptography import x509
+from novacron.security.pki.join_tokens import JoinTokenText
 
 CONNECT_TIMEOUT: Final = 10.0
 """Seconds for the connection and for TLS, each."""
@@ -72,7 +73,7 @@ def ask(
       JoinRefusedError: it refuses; its reason is in the message.
       JoinAnswerError: it answers something else.
     """
-    where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    where = join_address(host, port)
     with _connect(host, port, where) as connection, _ended_in_time(connection, where):
         tls = _secure(connection, where)
         with tls:
@@ -86,7 +87,7 @@ def ask(
                     remedy="name the REST interface, by default port 7400 (api.port there)",
                     key="api.port",
                 )
-            agree(_loaded(presented))
+            agree([inspection.load_der(der) for der in presented])
             return _exchange(tls, where, token, request), authority
 
 
@@ -196,12 +197,6 @@ _DER: Final = 2
 """What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
 
 
-def _loaded(presented: Sequence[bytes]) -> list[x509.Certificate]:
-    from cryptography import x509
-
-    return [x509.load_der_x509_certificate(der) for der in presented]
-
-
 def check_presented(
     presented: Sequence[bytes], pin: str, where: str, now: float
 ) -> x509.Certificate:
@@ -213,11 +208,9 @@ def check_presented(
       WrongAuthorityError, ClockSetBackError, CertificateError: see :func:`ask`.
     """
     try:
-        chain = _loaded(presented)
+        chain = [inspection.load_der(der) for der in presented]
         hashes = [inspection.key_hash(each.public_key()) for each in chain]
-        for each in chain:
-            inspection.look_through(each)
-    except inspection.faults() as exc:
+    except inspection.FAULTS as exc:
         raise _wrong(where, "what it showed is no certificate of ours", _LOOK) from exc
     matching = [
         each for each, hash in zip(chain, hashes, strict=True) if hmac.compare_digest(hash, pin)
@@ -265,8 +258,6 @@ def check_presented(
 def _exchange(
     tls: ssl.SSLSocket, where: str, token: JoinTokenText, request: bytes
 ) -> dict[str, Any]:
-    import http.client
-
     tls.settimeout(ANSWER_TIMEOUT)
     connection = http.client.HTTPConnection(where)
     connection.sock = tls
@@ -305,7 +296,7 @@ def _exchange(
     return found
 
 
-def _refusal(where: str, status: int, problem: dict[str, Any]) -> SecurityError | Any:
+def _refusal(where: str, status: int, problem: dict[str, Any]) -> NovaCronError:
     why = str(problem.get("detail") or problem.get("title") or f"status {status}")
     remedy, key = str(problem.get("remedy") or ""), str(problem.get("key") or "")
     if status == 404:

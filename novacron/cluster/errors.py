@@ -29,7 +29,7 @@ class NotTheInterfaceError(NetworkError, InvalidError):
 
 
 class WrongAuthorityError(SecurityError, DeniedError):
-    """Whoever answers is not the authority the token was made by. It was told nothing."""
+    """The other side is not the authority the token was made by. It was told nothing."""
 
     code: ClassVar[str] = "trust.wrong_authority"
 
@@ -47,7 +47,7 @@ class JoinAnswerError(SecurityError, RemoteProtocolError):
 
 
 class LivedNodeError(SecurityError, ConflictError):
-    """This node has a life that a join would end."""
+    """The node has an id, an authority or a cluster that the command would make it lose."""
 
     code: ClassVar[str] = "trust.lived"
 

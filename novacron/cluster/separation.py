@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from novacron.cluster.errors import LivedNodeError
-from novacron.cluster.joining import identity
+from novacron.cluster.join import identity
 from novacron.config.schema import Settings
 from novacron.data_directory import DataDirectory
 from novacron.database.copies.sqlite_tables import explain

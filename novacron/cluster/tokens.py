@@ -1,51 +1,38 @@
 """API tokens that every node of a cluster takes: kept in the shared database, looked up through the cache.
 
-``ncc_<id>_<secret>``, of which the database holds a SHA-256 hash. The letter tells them from a node's
-own tokens, so that a call with one of those never waits for a database.
+The rules are in :mod:`novacron.security.access.token_policy`. The prefix ``ncc`` tells these tokens
+from a node's own, so that a call with one of those never waits for a database.
 
-What was read is kept in this process alone, for ``security.cluster_token_seconds`` (the bound). The
-shared cache holds, under the token's id, no more than a fingerprint of what was read: as long as it is
-there and the same, nobody has changed the token since. A revocation deletes it, and every node that
-hears of it forgets the token; one that does not reads it again when the fingerprint has ended. So
-whoever can write to the cache can make a node ask the database once more, or keep a token alive that
-was revoked, until the bound; he cannot make one up.
+A node remembers a token that it has read for ``security.cluster_token_seconds`` (the bound). The
+shared cache holds only a fingerprint of the row: while that is there and the same, the token is
+unchanged. A revocation deletes the fingerprint. A node that hears of it forgets the token at once,
+any other within the bound. So an attacker who can write to the cache can cause a lookup, or keep a
+revoked token alive until the bound, but cannot make one up.
 
-Is the database away, tokens that were read within the bound go on working, unless they were heard to
-have changed, and others are answered with 503.
+While the database is away, tokens that were read within the bound go on working, unless they are
+known to have changed. Others are answered with 503.
 """
 
 from __future__ import annotations
 
 import logging
-import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, Protocol
 
 from novacron.cache import Listener, Loader
-from novacron.cluster.token_table import ClusterTokensUnavailableError, TokenStore, TokenTable
+from novacron.cluster.token_table import ClusterTokensUnavailableError, TokenTable
+from novacron.database import Database
 from novacron.errors import ApiError, CacheError, ConflictError, RateLimitedError
 from novacron.observe import Counter
 from novacron.rates import Buckets, address_key
 from novacron.record import Record
-from novacron.security.access.resources import EVERYTHING, check_patterns
+from novacron.security.access import token_policy
+from novacron.security.access.resources import EVERYTHING
 from novacron.security.access.roles import Principal, Role
-from novacron.security.access.token_record import (
-    CLUSTER_PREFIX,
-    LONGEST_SECRET,
-    CreatedToken,
-    Token,
-    check_name,
-    check_role,
-    check_ttl,
-    hash_token,
-    new_secret,
-    rotated,
-    split_token,
-)
+from novacron.security.access.token_policy import CLUSTER_PREFIX, CreatedToken, Token, hash_token
 from novacron.security.errors import TokenNotFoundError
-from novacron.security.keys.references import register_token
 
 KNOWN_LIMIT: Final = 10_000
 """Tokens kept in this process, about 600 bytes each; the one read longest ago goes first."""
@@ -120,7 +107,7 @@ class ClusterTokens:
 
     def __init__(
         self,
-        database: TokenStore,
+        database: Database,
         cache: TokenCache | None,
         bound: float,
         *,
@@ -142,7 +129,7 @@ class ClusterTokens:
     # --- Who ------------------------------------------------------------------------------------
 
     async def authenticate(self, secret: str, source: str) -> Principal | None:
-        """Whose token *secret* is; None when it is nobody's, has expired or was revoked.
+        """The holder of *secret*; None if the token is unknown, has expired or was revoked.
 
         Args:
           source: The address it came from, whose lookups are counted.
@@ -151,25 +138,18 @@ class ClusterTokens:
           ClusterTokensUnavailableError: nothing can be said of it while the database is away.
           LookupsLimitedError: that address asks for too much.
         """
-        id = split_token(secret, CLUSTER_PREFIX)
+        id = token_policy.split_token(secret, CLUSTER_PREFIX)
         if id is None:
             return None
-        hash = hash_token(secret[:LONGEST_SECRET])
         known = await self._find(id, source)
-        if known is not None and known.token.accepts(hash, self._now()) is None:
+        if (
+            known is not None
+            and self._clock() - known.read_at >= REREAD_SECONDS
+            and known.token.accepts(hash_token(secret), self._now()) is None
+        ):
             # Another node may have given it a new secret, and nobody may be refused for that.
-            known = await self._look_again(id, known, source)
-        token = known.token if known is not None else None
-        now = self._now()
-        accepted = token.accepts(hash, now) if token is not None else None
-        if token is None or accepted is None:
-            _CHECKS.inc("unknown")
-            return None
-        if not token.usable(now):
-            _CHECKS.inc(token.state(now))
-            return None
-        _CHECKS.inc("accepted" if accepted == "current" else "former")
-        return Principal("token", token.id, token.role, token.resources)
+            known = await self._admitted(source, self._read, id)
+        return token_policy.verify(known.token if known else None, secret, self._now(), _CHECKS)
 
     async def _find(self, id: str, source: str) -> _Known | None:
         known = self._fresh(id)
@@ -186,21 +166,16 @@ class ClusterTokens:
                 raise
             return known
 
-    async def _look_again(self, id: str, known: _Known, source: str) -> _Known | None:
-        if self._clock() - known.read_at < REREAD_SECONDS:
-            return known
-        return await self._admitted(source, self._read, id)
-
     async def _admitted(
         self, source: str | None, look: Callable[[str], Awaitable[_Known]], id: str
     ) -> _Known | None:
-        """What *look* finds, if *source* may have something looked up now; None: it is no guess."""
+        """Look a token up, within the limits. *source* is None for a token that is known to exist."""
         self._admit(source)
         self._running += 1
         try:
             return await look(id)
         except _UnknownToken:
-            self._note_unknown(id)
+            _remember(self._unknown, id, self._clock() + UNKNOWN_SECONDS, UNKNOWN_LIMIT)
             return None
         finally:
             self._running -= 1
@@ -217,7 +192,7 @@ class ClusterTokens:
         for then the bound alone holds."""
         assert self._cache is not None
         try:
-            return await self._cache.get(_key(id)) == known.fingerprint
+            return await self._cache.get(_KEYS + id) == known.fingerprint
         except CacheError:
             return True
 
@@ -233,14 +208,14 @@ class ClusterTokens:
             return (await self._read(id)).fingerprint
 
         try:
-            vouched = await self._cache.get_or_load(_key(id), load, ttl=self._bound)
+            vouched = await self._cache.get_or_load(_KEYS + id, load, ttl=self._bound)
             known = self._fresh(id)
             if known is not None and known.fingerprint == vouched:
                 return known
             # Another node vouches for what this one has not read, or not lately.
             known = await self._read(id)
             if known.fingerprint != vouched:
-                await self._cache.delete(_key(id))
+                await self._cache.delete(_KEYS + id)
             return known
         except CacheError:
             return await self._read(id)
@@ -252,16 +227,11 @@ class ClusterTokens:
             self._known.pop(id, None)
             raise _UnknownToken
         known = _Known(row.token, row.fingerprint, read_at)
-        self._known[id] = known
-        self._known.move_to_end(id)
-        if len(self._known) > KNOWN_LIMIT:
-            self._known.popitem(last=False)
+        _remember(self._known, id, known, KNOWN_LIMIT)
         return known
 
     def _admit(self, source: str | None) -> None:
-        wait = 0.0
-        if source is not None:
-            wait = self._lookups.take(address_key(source), self._clock())
+        wait = 0.0 if source is None else self._lookups.take(address_key(source), self._clock())
         if wait > 0:
             raise LookupsLimitedError(
                 "too many cluster tokens from one address",
@@ -275,12 +245,6 @@ class ClusterTokens:
                 why=f"{LOOKUPS_AT_ONCE} others are being looked up, and the database is slow",
                 remedy="try again in a second, or use one of the node's own tokens",
             )
-
-    def _note_unknown(self, id: str) -> None:
-        self._unknown[id] = self._clock() + UNKNOWN_SECONDS
-        self._unknown.move_to_end(id)
-        if len(self._unknown) > UNKNOWN_LIMIT:
-            self._unknown.popitem(last=False)
 
     # --- Changes --------------------------------------------------------------------------------
 
@@ -301,18 +265,11 @@ class ClusterTokens:
           ClusterTokensUnavailableError: it could not be kept; it is not valid, or, where the
             connection was lost in the wrong moment, nobody has it.
         """
-        role = check_role(role)
-        check_name(name)
-        check_ttl(ttl)
-        narrowed = check_patterns(resources)
-        now = self._now()
-        id = secrets.token_hex(8)
-        secret = new_secret(id, CLUSTER_PREFIX)
-        register_token(secret)
-        expires = None if ttl is None else now + ttl
-        token = Token(id, name, role, hash_token(secret), now, expires, resources=narrowed)
+        token, created = token_policy.new_token(
+            CLUSTER_PREFIX, name, role, ttl, resources, self._now()
+        )
         await self._table.insert(token, created_by)
-        return CreatedToken(id, secret)
+        return created
 
     async def rotate(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
         """Give the token *id* a new secret, which every node takes once it has read it; the old one is
@@ -326,9 +283,7 @@ class ClusterTokens:
         row = await self._table.read(id)
         if row is None:
             raise _not_found("rotate", id)
-        secret = new_secret(id, CLUSTER_PREFIX)
-        made = rotated(row.token, hash_token(secret), self._now(), grace, ttl)
-        register_token(secret)
+        made, created = token_policy.rotated(CLUSTER_PREFIX, row.token, grace, ttl, self._now())
         if not await self._table.replace(row.token, made):
             raise TokenConflictError(
                 f"cannot rotate the token {id}",
@@ -336,7 +291,7 @@ class ClusterTokens:
                 remedy="look at it with `novacron token list --cluster`, and try again",
             )
         await self._forget(id, "rotated: they know the new secret")
-        return CreatedToken(id, secret)
+        return created
 
     async def revoke(self, id: str) -> None:
         """Make the token *id* invalid: durably, and on this node, before this returns; on the others
@@ -352,7 +307,7 @@ class ClusterTokens:
             raise _not_found("revoke", id)
 
     def _changed(self, key: str | None) -> None:
-        """What the cache hears, of this node and of others."""
+        """Called by the cache when *key* changed on any node; None means any key."""
         if key is None:
             self._known.clear()
         elif key.startswith(_KEYS):
@@ -364,7 +319,7 @@ class ClusterTokens:
         if self._cache is None:
             return
         try:
-            await self._cache.delete(_key(id))
+            await self._cache.delete(_KEYS + id)
         except CacheError as exc:
             _LOG.warning(
                 "The cache does not tell the other nodes that a token was %s within %g s.",
@@ -384,8 +339,11 @@ class ClusterTokens:
         return [row.token.describe(now) | {"created_by": row.created_by} for row in rows]
 
 
-def _key(id: str) -> str:
-    return _KEYS + id
+def _remember(entries: OrderedDict[str, Any], id: str, value: Any, limit: int) -> None:
+    entries[id] = value
+    entries.move_to_end(id)
+    if len(entries) > limit:
+        entries.popitem(last=False)
 
 
 def _not_found(verb: str, id: str) -> TokenNotFoundError:

@@ -10,29 +10,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import trio
 
-from novacron.cluster.messages import (
-    AUTHORITY,
-    REPORT,
-    REVOKED,
-    ROOTS,
-    SIGN,
-    STATE,
-    State,
-    pack,
-    unpack_state,
-)
-from novacron.cluster.roots import RootsKeeper
+from novacron.cluster import messages
+from novacron.cluster.bundle_exchange import ASK_TIMEOUT, BundleExchange, record_change
+from novacron.cluster.messages import AUTHORITY, REVOKED, STATE, State, pack, unpack
 from novacron.component import (
     HEALTHY,
     Criticality,
     Health,
     HealthDepth,
     HealthState,
-    NodeView,
     ObservableComponent,
     Phase,
 )
@@ -43,15 +34,13 @@ from novacron.observe import Counter
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.cluster.renewal import Renewal
-    from novacron.cluster.reports import Reports
+    from novacron.cluster.authority_requests import AuthorityRequests
 
 logger = logging.getLogger("novacron.trust")
 
 WATCH_EVERY: Final = 1.0
 """Seconds between looks at whether ``novacron certificate revoke`` has written a new list, or
 ``novacron pki rotate`` another: two ``stat``."""
-ASK_TIMEOUT: Final = 15.0
 
 _LISTS = Counter(
     "novacron_revocation_lists_total",
@@ -70,14 +59,12 @@ class Trust(ObservableComponent):
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.WARNING
 
-    def __init__(self, security: Security, network: Network, node: NodeView) -> None:
+    def __init__(self, security: Security, network: Network) -> None:
         self._security = security
         self._network = network
-        self._node = node
         self._issuers: set[str] = set()
-        self._renewal: Renewal | None = None
-        self._reports: Reports | None = None
-        self._roots = RootsKeeper(security, network, self._roots_changed)
+        self._requests: AuthorityRequests | None = None
+        self._bundles = BundleExchange(security, network, self._bundle_changed)
         self._pulling = trio.Lock()
         self._latest: dict[PeerSession, State] = {}
         self._compared: dict[PeerSession, trio.Event] = {}
@@ -88,7 +75,7 @@ class Trust(ObservableComponent):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._issuers.clear()
-        self._roots.open()
+        self._bundles.open()
         await nursery.start(self._live)
         for method, handler in self._handlers().items():
             self._network.register_handler(method, handler)
@@ -99,8 +86,7 @@ class Trust(ObservableComponent):
             self._nursery.start_soon(self._meet)
             self._nursery.start_soon(self._watch)
             if self._security.certificates.joined is not None:
-                self._nursery.start_soon(self._renew_in_time)
-                self._nursery.start_soon(self._report)
+                self._nursery.start_soon(self._keep_in_touch, self._nursery)
             task_status.started()
 
     async def shutdown(self) -> None:
@@ -115,42 +101,27 @@ class Trust(ObservableComponent):
             STATE: self._hear_state,
             REVOKED: self._give_list,
             AUTHORITY: self._give_authority,
-            SIGN: self._sign,
-            ROOTS: self._roots.give,
-            REPORT: self._hear_report,
+            messages.ROOTS: self._bundles.give,
+            messages.SIGN: partial(self._answer, messages.SIGN),
+            messages.REPORT: partial(self._answer, messages.REPORT),
         }
 
-    def _renewing(self) -> Renewal:
+    def _authority(self) -> AuthorityRequests:
         """Imported when it is needed: by a joined node in the background, by others perhaps never."""
-        if self._renewal is None:
-            from novacron.cluster.renewal import Renewal
+        if self._requests is None:
+            from novacron.cluster.authority_requests import AuthorityRequests
 
-            self._renewal = Renewal(self._security, self._network, self._issuers)
-        return self._renewal
+            made = AuthorityRequests(self._security, self._network, self._issuers)
+            self._requests = self._requests or made  # another thread may have been first
+        return self._requests
 
-    async def _renew_in_time(self) -> None:
-        await trio.to_thread.run_sync(self._renewing)
-        await self._renewing().run()
+    async def _keep_in_touch(self, nursery: trio.Nursery) -> None:
+        requests = await trio.to_thread.run_sync(self._authority)
+        nursery.start_soon(requests.keep_renewed)
+        nursery.start_soon(requests.keep_reporting, self._bundles.unsettled)
 
-    async def _sign(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._renewing().answer(session, body)
-
-    def _reporting(self) -> Reports:
-        """As :meth:`_renewing`."""
-        if self._reports is None:
-            from novacron.cluster.reports import Reports
-
-            self._reports = Reports(
-                self._security, self._network, self._issuers, self._roots.unsettled
-            )
-        return self._reports
-
-    async def _report(self) -> None:
-        await trio.to_thread.run_sync(self._reporting)
-        await self._reporting().run()
-
-    async def _hear_report(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._reporting().answer(session, body)
+    async def _answer(self, method: str, session: PeerSession, body: bytes) -> bytes:
+        return await self._authority().answer(method, session, body)
 
     async def renew(self) -> None:
         """Take a new certificate of this node into use now.
@@ -160,7 +131,7 @@ class Trust(ObservableComponent):
           SecurityError: it cannot be issued here.
         """
         if self._security.certificates.joined is not None:
-            await self._renewing().renew()
+            await self._authority().renew()
         elif not self._security.certificates.holds_authority:
             raise SecurityError(
                 "the node's certificate is not renewed",
@@ -177,7 +148,7 @@ class Trust(ObservableComponent):
         failure = self._failure or self._unread or self._network.shut_out
         if failure:
             return Health(HealthState.DEGRADED, failure)
-        renewal = self._renewal
+        renewal = self._requests
         return (renewal.health() if renewal is not None else None) or HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
@@ -185,7 +156,7 @@ class Trust(ObservableComponent):
             return {}
         certificates = self._security.certificates
         current = certificates.revocations.current
-        renewal = self._renewal
+        renewal = self._requests
         return {
             "authorities": list(certificates.authority_hashes()),
             "roots": certificates.material.roots_number,
@@ -233,7 +204,7 @@ class Trust(ObservableComponent):
     async def _exchange(self, session: PeerSession) -> None:
         try:
             body = await session.request(STATE, pack(self._state()), within=ASK_TIMEOUT)
-            state = unpack_state(body)
+            state = unpack(State, body)
         except NovaCronError as exc:
             # One that stops, or that is of a version before there was this.
             logger.debug("node %s does not say what it knows: %s", session.node_id, exc)
@@ -241,7 +212,7 @@ class Trust(ObservableComponent):
         self._heard(session, state)
 
     async def _hear_state(self, session: PeerSession, body: bytes) -> bytes:
-        self._heard(session, unpack_state(body))
+        self._heard(session, unpack(State, body))
         return pack(self._state())
 
     def _heard(self, session: PeerSession, state: State) -> None:
@@ -269,10 +240,12 @@ class Trust(ObservableComponent):
         self._wake()
         try:
             # First: by these authorities the rest is signed.
-            await self._pull_roots(session, state.roots)
+            if state.roots > self._bundles.number:
+                async with self._pulling:
+                    await self._bundles.pull(session, state.roots)
             mine = self._state()
-            if self._roots.outdated(session, state) and self._nursery is not None:
-                self._nursery.start_soon(self._roots.make_anew, session)
+            if self._bundles.outdated(session, state) and self._nursery is not None:
+                self._nursery.start_soon(self._bundles.make_anew, session)
             if state.number > mine.number:
                 await self._pull_list(session, state.number)
             if state.authority_ends > mine.authority_ends:
@@ -281,30 +254,20 @@ class Trust(ObservableComponent):
                 await self._compare(session)
         except NovaCronError as exc:
             logger.warning(
-                "what node %s knows of trust cannot be used: %s",
+                "cannot use the trust state of node %s: %s",
                 session.node_id,
                 exc,
                 extra={"peer": session.node_id},
             )
         except Exception:
             # One peer must not be able to end the component.
-            logger.exception(
-                "what a node knows of trust cannot be read", extra={"peer": session.node_id}
-            )
+            logger.exception("cannot read a node's trust state", extra={"peer": session.node_id})
 
     def _wake(self) -> None:
-        for waiting in (self._renewal, self._reports):
-            if waiting is not None:
-                waiting.met()
+        if self._requests is not None:
+            self._requests.wake()
 
-    # --- The authorities that are trusted ---------------------------------------------------------
-
-    async def _pull_roots(self, session: PeerSession, number: int) -> None:
-        if number > self._roots.number:
-            async with self._pulling:
-                await self._roots.pull(session, number)
-
-    def _roots_changed(self) -> None:
+    def _bundle_changed(self) -> None:
         self._wake()
         self._tell_all()
 
@@ -337,7 +300,15 @@ class Trust(ObservableComponent):
             return
         done = self._compared[session] = trio.Event()
         try:
-            await self._take_back(session)
+            data = await session.request(REVOKED, b"", within=ASK_TIMEOUT)
+            differs = data not in (b"", self._security.certificates.revocations.current.pem)
+            if differs and await trio.to_thread.run_sync(self._taken_back, data):
+                logger.warning(
+                    "the list of revoked certificates was made anew from that of node %s: this "
+                    "node's files are older",
+                    session.node_id,
+                )
+                await self._applied(None)
         except NovaCronError as exc:
             logger.warning(
                 "the list of revoked certificates of node %s cannot be used: %s",
@@ -347,19 +318,6 @@ class Trust(ObservableComponent):
             )
         finally:
             done.set()
-
-    async def _take_back(self, session: PeerSession) -> None:
-        certificates = self._security.certificates
-        data = await session.request(REVOKED, b"", within=ASK_TIMEOUT)
-        if data == certificates.revocations.current.pem or not data:
-            return
-        if await trio.to_thread.run_sync(self._taken_back, data):
-            logger.warning(
-                "the list of revoked certificates was made anew from that of node %s: this node's "
-                "files are older",
-                session.node_id,
-            )
-            await self._applied(None)
 
     def _taken_back(self, data: bytes) -> bool:
         from novacron.security.pki.revocations import check_list
@@ -382,7 +340,7 @@ class Trust(ObservableComponent):
                 self._tell_all()
             told = self._state()
             try:
-                await self._roots.look()
+                await self._bundles.look()
             except SecurityError as exc:
                 if self._unread != str(exc):
                     logger.error("the list of trusted authorities on disk is not used: %s", exc)
@@ -415,20 +373,8 @@ class Trust(ObservableComponent):
         expelled = self._network.expel_revoked()
         _EXPELLED.inc(by=len(expelled))
         self._tell_all(but=source)
-        for node_id, why in expelled:
-            logger.warning("node %s is not served any more: %s", node_id, why)
-        await self._record(current.number, [node_id for node_id, _ in expelled])
-
-    async def _record(self, number: int, expelled: list[str]) -> None:
-        try:
-            await self._security.audit.append(
-                "certificate.revocations",
-                f"node:{self._security.certificates.material.node_id}",
-                f"revocation-list:{number}",
-                details={"expelled": expelled},
-            )
-        except SecurityError as exc:
-            logger.error("a new list of revoked certificates is not in the audit log: %s", exc)
+        target = f"revocation-list:{current.number}"
+        await record_change(self._security, "certificate.revocations", target, expelled)
 
     # --- The authority's own certificate -----------------------------------------------------------
 

@@ -41,7 +41,7 @@ def component_classes() -> list[type[Component]]:
     """Every component of a node, in the order ties are broken."""
     from novacron.api import Api
     from novacron.cache import Cache
-    from novacron.cluster.anchoring import Anchoring
+    from novacron.cluster.checkpointer import Checkpointer
     from novacron.cluster.state.component import State
     from novacron.cluster.trust import Trust
     from novacron.config import Configuration
@@ -73,7 +73,7 @@ def component_classes() -> list[type[Component]]:
         Cache,
         Network,
         Trust,
-        Anchoring,
+        Checkpointer,
         State,
         Dwcp,
         Ml,

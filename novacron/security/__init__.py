@@ -1,62 +1,30 @@
-"""Secrets, encryption, certificates, tokens, roles and the audit log.
+"""Keys, roles and tokens, certificates, and the audit log.
 
-Names are imported when they are asked for: ``novacron audit verify`` takes the file format and
-leaves TLS and the event loop alone.
+``access``  who may do what. Every role is checked by ``decide`` in ``access/policy.py``
+``keys``    the master key, and the keyring that encrypts what a node stores
+``pki``     certificates, the cluster's authority, and joining it
+``audit``   the log of who did what
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from novacron.security.access.roles import Principal, Role
+
 if TYPE_CHECKING:
-    from novacron.security.access.policy import Decision, Rule, decide
-    from novacron.security.access.roles import Principal, Role
-    from novacron.security.access.token_record import CreatedToken
-    from novacron.security.access.tokens import Tokens
     from novacron.security.audit.log import AuditLog
     from novacron.security.component import Security
-    from novacron.security.keys.keyring import Keyring
-    from novacron.security.pki.certificates import ApiFiles, Certificates, PeerIdentity
 
-__all__ = [
-    "ApiFiles",
-    "AuditLog",
-    "Certificates",
-    "CreatedToken",
-    "Decision",
-    "Keyring",
-    "PeerIdentity",
-    "Principal",
-    "Role",
-    "Rule",
-    "Security",
-    "Tokens",
-    "decide",
-]
+__all__ = ["AuditLog", "Principal", "Role", "Security"]
 
-_HOMES = {
-    "ApiFiles": "pki.certificates",
-    "AuditLog": "audit.log",
-    "Certificates": "pki.certificates",
-    "CreatedToken": "access.token_record",
-    "Decision": "access.policy",
-    "Keyring": "keys.keyring",
-    "PeerIdentity": "pki.certificates",
-    "Principal": "access.roles",
-    "Role": "access.roles",
-    "Rule": "access.policy",
-    "Security": "component",
-    "Tokens": "access.tokens",
-    "decide": "access.policy",
-}
+_HOMES = {"AuditLog": "audit.log", "Security": "component"}
+"""Imported on first use: ``novacron audit verify`` needs neither TLS nor the event loop."""
 
 
 def __getattr__(name: str) -> Any:
-    home = _HOMES.get(name)
-    if home is None:
+    if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    value = getattr(import_module(f"novacron.security.{home}"), name)
-    globals()[name] = value
-    return value
+    return getattr(import_module(f"novacron.security.{_HOMES[name]}"), name)

@@ -12,8 +12,10 @@ from collections.abc import Callable
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_durably
-from novacron.security.errors import storage_failure
+from novacron.security.storage import (
+    read_document,
+    write_document,
+)
 
 
 class ClockRecord:
@@ -33,12 +35,8 @@ class ClockRecord:
           StorageFailedError: it cannot be read.
         """
         try:
-            body = documents.decode(self.path.read_bytes())
-            self.newest = max(self.newest, documents.from_text(body["newest"]))
-        except FileNotFoundError:
-            return None
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
+            if (body := read_document(self.path)) is not None:
+                self.newest = max(self.newest, documents.from_text(body["newest"]))
         except (ValueError, KeyError, OverflowError):
             where = self._directory.quarantine(self.path)
             return (
@@ -58,11 +56,6 @@ class ClockRecord:
           StorageFailedError: it cannot be kept.
         """
         now = self._now()
-        if now <= self.newest:
-            return
-        try:
-            body = {"version": 1, "newest": documents.to_text(now)}
-            write_durably(self.path, documents.encode(body), mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", self.path, exc) from exc
-        self.newest = now
+        if now > self.newest:
+            write_document(self.path, {"version": 1, "newest": documents.to_text(now)})
+            self.newest = now

@@ -17,6 +17,7 @@ import resource
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -36,7 +37,6 @@ from novacron.component import (
 )
 from novacron.config.schema import ApiSettings, NetworkSettings, SecuritySettings
 from novacron.data_directory import DataDirectory
-from novacron.durable import make_directory
 from novacron.environment.identity import Identity
 from novacron.security.access.tokens import Tokens
 from novacron.security.audit.log import AuditLog
@@ -45,15 +45,16 @@ from novacron.security.errors import (
     AuditUnavailableError,
     ClockSetBackError,
     StorageFailedError,
-    storage_failure,
 )
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.pkcs11_options import ModuleOptions
+from novacron.security.keys.master import ModuleOptions
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.names import certificate_names
+from novacron.security.storage import (
+    make_directories,
+)
 
 if TYPE_CHECKING:
-    from novacron.security.pki.holdings import Holdings
     from novacron.security.pki.issuer import Issuer
     from novacron.security.pki.join_tokens import JoinTokens
 
@@ -98,34 +99,15 @@ class Security(ObservableComponent, ReloadableComponent):
         self._directory = directory
         self._node = node
         # Looked up at each call, so that everything here sees the same clock.
-        now: Callable[[], float] = lambda: time.time()  # noqa: E731
-        self._now = now
-        self.keyring = Keyring(
-            directory,
-            settings.master_key,
-            settings.key_rotation_days,
-            options=ModuleOptions.of(settings, directory),
-            now=now,
+        self.now: Callable[[], float] = lambda: time.time()
+        now = self.now
+        self.keyring = Keyring.of(settings, directory, now=now)
+        names = certificate_names(
+            network.listen_address, network.advertise_address, api.listen_address
         )
-        self.certificates = Certificates(
-            directory,
-            settings,
-            self.keyring,
-            certificate_names(
-                network.listen_address, network.advertise_address, api.listen_address
-            ),
-            now=now,
-        )
+        self.certificates = Certificates(directory, settings, self.keyring, names, now=now)
         self.tokens = Tokens(directory, now=now)
-        self._join_tokens: JoinTokens | None = None
-        self.audit = AuditLog(
-            directory,
-            settings.audit_max_bytes,
-            settings.audit_on_failure,
-            keep_files=settings.audit_keep_files,
-            keep_days=settings.audit_keep_days,
-            now=now,
-        )
+        self.audit = AuditLog.of(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)
         self._warned: set[str] = set()
         self._upkeep_failure = ""
@@ -164,22 +146,14 @@ class Security(ObservableComponent, ReloadableComponent):
         nursery.start_soon(self._record_boot, made, warnings)
         nursery.start_soon(self._upkeep, self.certificates.material.certificate)
 
-    def now(self) -> float:
-        """Seconds since the epoch, as everything here sees it."""
-        return self._now()
-
-    @property
+    @cached_property
     def join_tokens(self) -> JoinTokens:
-        """What this node has given out to others; a boot needs none of it."""
-        if self._join_tokens is None:
-            from novacron.security.pki.join_tokens import JoinTokens
+        from novacron.security.pki.join_tokens import JoinTokens  # a boot needs none of it
 
-            self._join_tokens = JoinTokens(self._directory, now=self._now)
-        return self._join_tokens
+        return JoinTokens(self._directory, now=self.now)
 
     def issuer(self) -> Issuer:
-        """What issues and revokes, on the node that holds the authority's key; elsewhere each of its
-        methods says so."""
+        """The issuer of other nodes' certificates. The first call imports X.509: use a thread."""
         from novacron.security.pki.issuer import Issuer
 
         return Issuer(
@@ -189,35 +163,21 @@ class Security(ObservableComponent, ReloadableComponent):
             self.join_tokens,
             self.certificates.revocations,
             str(self._identity.node_id),
-            now=self._now,
+            now=self.now,
         )
-
-    def holdings(self) -> Holdings:
-        """What other nodes have reported while the authority's key is replaced."""
-        from novacron.security.pki.holdings import Holdings
-
-        return Holdings(self._directory)
 
     def _open(self, node_id: str) -> tuple[bool, list[str]]:
         """All disk work of a boot in one hop to a thread."""
-        if documents.stamp(self.keyring.path) is not None:
-            return self._open_files(node_id)
-        with _x509_imported_meanwhile():
+        first = documents.stamp(self.keyring.path) is None
+        with _x509_imported_meanwhile() if first else contextlib.nullcontext():
             return self._open_files(node_id)
 
     def _open_files(self, node_id: str) -> tuple[bool, list[str]]:
-        directory = self._directory
         if not self._settings.core_dumps:
             _forbid_core_dumps()
-        for path in (directory.secrets, directory.pki, directory.audit):
-            try:
-                make_directory(path)
-            except OSError as exc:
-                raise storage_failure("create", path, exc) from exc
+        for path in make_directories(self._directory):
             _sweep(path)
-        warnings: list[str] = []
-        if (damaged := self.clock.load()) is not None:
-            warnings.append(damaged)
+        warnings = [damaged] if (damaged := self.clock.load()) else []
         behind = self.clock.behind()
         self.keyring.open()
         rotated = self.keyring.rotate_if_due()
@@ -248,10 +208,9 @@ class Security(ObservableComponent, ReloadableComponent):
         return made, warnings
 
     async def _record_boot(self, made: bool, warnings: list[str]) -> None:
-        actor = f"node:{self._identity.node_id}"
-        details = {"boot_id": self._node.boot_id, "first": made, "warnings": warnings}
+        boot_id = self._node.boot_id
         try:
-            await self.audit.append("node.start", actor, "node", details=details)
+            await self.record("node.start", "node", boot_id=boot_id, first=made, warnings=warnings)
             await trio.to_thread.run_sync(self.clock.advance)
         except (AuditUnavailableError, StorageFailedError) as exc:
             # Serving goes on: health says it, and changing calls are refused by the log itself.
@@ -284,7 +243,7 @@ class Security(ObservableComponent, ReloadableComponent):
         try:
             rotated = await trio.to_thread.run_sync(self.keyring.rotate_if_due)
             if rotated is not None:
-                await self._recorded("key.rotate", f"key:{rotated}")
+                await self.record("key.rotate", f"key:{rotated}")
             await self.renew_certificate(force=False)
             await trio.to_thread.run_sync(self.clock.advance)
             await trio.to_thread.run_sync(self.audit.prune_blocking)
@@ -326,7 +285,7 @@ class Security(ObservableComponent, ReloadableComponent):
             raise
         self._master_failure = ""
         _LOG.info("The master key in use is the configured one.")
-        await self._recorded("key.take_over", "keyring")
+        await self.record("key.take_over", "keyring")
 
     async def _settle(self) -> None:
         """After a rotation of the master key, have the old one no longer open the keyring."""
@@ -342,7 +301,7 @@ class Security(ObservableComponent, ReloadableComponent):
             return
         if settled:
             _LOG.info("The master key before this one no longer opens the keyring.")
-            await self._recorded("key.settle", "keyring")
+            await self.record("key.settle", "keyring")
 
     async def renew_certificate(self, *, force: bool = True) -> bool:
         """Take a newer certificate into use if there is one to be had; with *force*, issue one.
@@ -360,11 +319,12 @@ class Security(ObservableComponent, ReloadableComponent):
             "A new certificate is in use.",
             extra={"serial": material.serial, "names": material.names},
         )
-        await self._recorded("certificate.renew", f"certificate:{material.serial}")
+        await self.record("certificate.renew", f"certificate:{material.serial}")
         return True
 
-    async def _recorded(self, action: str, target: str) -> None:
-        await self.audit.append(action, f"node:{self._identity.node_id}", target)
+    async def record(self, action: str, target: str, **details: object) -> None:
+        """Note in the audit log what this node has done by itself."""
+        await self.audit.append(action, f"node:{self._identity.node_id}", target, details=details)
 
     def _warn(self, warnings: list[str]) -> None:
         for warning in warnings:
@@ -375,7 +335,7 @@ class Security(ObservableComponent, ReloadableComponent):
     async def health_check(self, depth: HealthDepth) -> Health:
         if not self._opened:
             return Health(HealthState.UNKNOWN, "not started")
-        left = self.certificates.material.not_after - self._now()
+        left = self.certificates.material.not_after - self.now()
         if left <= 0:
             # Not unhealthy: that would have the node restarted, which renews nothing, and end the
             # sessions that still work.
@@ -436,7 +396,7 @@ class Security(ObservableComponent, ReloadableComponent):
 
 
 def _forbid_core_dumps() -> None:
-    """Whoever gets a dump of this process has its keys. The soft limit is enough: systemd-coredump
+    """A core dump of this process would hold its keys. The soft limit is enough: systemd-coredump
     looks at it as the kernel does."""
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     with contextlib.suppress(OSError, ValueError):
@@ -461,7 +421,7 @@ def _x509_imported_meanwhile() -> Iterator[None]:
     two go side by side."""
 
     def load() -> None:
-        # Whoever needs it says why it cannot be imported.
+        # The code that needs it reports why it cannot be imported.
         with contextlib.suppress(ImportError):
             import cryptography.x509  # noqa: F401
 

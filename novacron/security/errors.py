@@ -128,7 +128,7 @@ class RevocationListError(SecurityError, InvalidError):
     code: ClassVar[str] = "security.revocation_list"
 
 
-class RootsError(SecurityError, InvalidError):
+class TrustBundleError(SecurityError, InvalidError):
     """A list of the cluster's authorities that is not to be believed."""
 
     code: ClassVar[str] = "security.roots"

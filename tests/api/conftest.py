@@ -76,7 +76,9 @@ class Node:
         return api
 
     async def token(self, role: Role | str) -> str:
-        created = await self.security.tokens.create("for a test", role, None)
+        created = await trio.to_thread.run_sync(
+            self.security.tokens.create_blocking, "for a test", role
+        )
         return created.secret
 
 

@@ -7,8 +7,7 @@ from typing import Any, cast
 from novacron.api.rest.openapi import document
 from novacron.api.rest.router import PREFIX, Router
 from novacron.api.services import Services
-from novacron.security import Rule
-from novacron.security.access.policy import RULES
+from novacron.security.access.policy import RULES, Rule
 
 OPERATIONS = Router(cast(Services, None)).operations
 ACTIONS = {(row.method, PREFIX + row.path): row.action for row in OPERATIONS}

@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Any
 
 from novacron.api import Api
-from novacron.cluster.anchor_table import AnchorTable
+from novacron.cluster.checkpoints import CheckpointTable
 from novacron.config import LoadedConfiguration
 from novacron.config.schema import Settings
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.security import Role
-from novacron.security.audit.anchors import AuditAnchor
+from novacron.security.audit.checkpoints import AuditCheckpoint
 from tests.api.calling import calling
 from tests.api.cluster import sqlite_store
 from tests.api.conftest import Node
@@ -43,11 +43,11 @@ async def test_anybody_who_may_look_gets_the_anchors_of_one_node_or_the_newest_o
         script = SQLITE_SNAPSHOT.read_text()
         start = script.index("CREATE TABLE audit_anchor")
         await store.execute(script[start : script.index(";", start)])
-        table = AnchorTable(store)
+        table = CheckpointTable(store)
         anchors = [
-            AuditAnchor(FIRST, 3, "a" * 64, 1_800_000_000.0),
-            AuditAnchor(SECOND, 9, "b" * 64, 1_800_000_001.0),
-            AuditAnchor(FIRST, 7, "c" * 64, 1_800_000_002.5),
+            AuditCheckpoint(FIRST, 3, "a" * 64, 1_800_000_000.0),
+            AuditCheckpoint(SECOND, 9, "b" * 64, 1_800_000_001.0),
+            AuditCheckpoint(FIRST, 7, "c" * 64, 1_800_000_002.5),
         ]
         for anchor in anchors:
             await table.add(anchor)

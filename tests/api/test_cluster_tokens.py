@@ -17,7 +17,6 @@ from novacron.cluster.token_table import TOKEN_LIMIT, ClusterTokensUnavailableEr
 from novacron.cluster.tokens import (
     LOOKUP_BURST,
     LOOKUPS_AT_ONCE,
-    UNKNOWN_LIMIT,
     LookupsLimitedError,
     TokenConflictError,
 )
@@ -251,7 +250,7 @@ async def test_guessing_is_stopped_at_the_address_it_comes_from(cluster: Cluster
 
 
 async def test_an_id_that_is_nobodys_is_not_asked_for_again_and_fills_no_cache(
-    cluster: Cluster,
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await cluster.first.authenticate("ncc_0123456789abcdef_x", HERE) is None
     asked = cluster.database.asked
@@ -259,9 +258,10 @@ async def test_an_id_that_is_nobodys_is_not_asked_for_again_and_fills_no_cache(
         assert await cluster.first.authenticate("ncc_0123456789abcdef_y", HERE) is None
     assert cluster.database.asked == asked
     assert cluster.cache.statistics().entries == 0
-    for number in range(UNKNOWN_LIMIT + 10):
-        cluster.first._note_unknown(str(number))
-    assert len(cluster.first._unknown) == UNKNOWN_LIMIT
+    monkeypatch.setattr("novacron.cluster.tokens.UNKNOWN_LIMIT", 3)
+    for number in range(5):
+        await cluster.first.authenticate(f"ncc_{number}_x", HERE)
+    assert len(cluster.first._unknown) == 3
 
 
 async def test_lookups_do_not_pile_up_behind_a_slow_database(cluster: Cluster) -> None:

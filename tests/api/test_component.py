@@ -141,7 +141,7 @@ async def test_a_load_balancer_can_see_that_the_node_leaves_before_it_is_gone(no
 
 async def test_with_tls_a_client_certificate_makes_a_node_of_the_caller(node: Node) -> None:
     api = node.api(tls="on")
-    files = node.security.certificates.api_files()
+    files = node.security.certificates.material
     context = ssl.create_default_context(cafile=str(files.authority))
     context.check_hostname = False
     async with serving(api):

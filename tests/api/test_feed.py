@@ -130,7 +130,7 @@ async def test_a_stream_ends_with_its_token(
         opened(node, "/events") as other,
         opened(node, path, None, authorization=f"Bearer {secret}") as stream,
     ):
-        await node.security.tokens.revoke(principal.name)
+        node.security.tokens.revoke_blocking(principal.name)
         [last], code = await rest_of(stream)
         events.publish("vm", "1", "web")
         assert (await take(other))[0]["name"] == "web"

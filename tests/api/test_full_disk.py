@@ -12,6 +12,7 @@ from novacron.data_directory import DataDirectory
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import running
+from tests.security.stand_ins import verified
 
 PAGE = 4096
 """What is left of a file's last page takes records though the disk is full."""
@@ -89,7 +90,7 @@ async def test_with_stop_changes_are_refused_and_reads_answered_until_there_is_r
         # Other upkeep may have met the full disk as well, and tries again later.
         health = await node.security.health_check(HealthDepth.SHALLOW)
         assert "audit log" not in health.message
-        assert node.security.audit.verify().ok
+        assert verified(node.security.audit).ok
 
 
 async def test_with_continue_changes_are_made_and_the_log_says_how_many_records_it_lacks(
@@ -110,7 +111,7 @@ async def test_with_continue_changes_are_made_and_the_log_says_how_many_records_
         assert (await change(client)).status_code == 200
         (lost,) = [entry for entry in records(node) if entry["action"] == "audit.lost"]
         assert lost["details"] == {"records": missing}
-        assert node.security.audit.verify().ok
+        assert verified(node.security.audit).ok
 
 
 async def test_a_node_stopped_on_a_full_disk_starts_again_with_a_log_that_verifies(
@@ -122,4 +123,4 @@ async def test_a_node_stopped_on_a_full_disk_starts_again_with_a_log_that_verifi
     filler.free()
     async with running(full) as node, calling(node, Role.ADMIN) as client:
         assert (await change(client)).status_code == 200
-        assert node.security.audit.verify().ok
+        assert verified(node.security.audit).ok

@@ -18,7 +18,7 @@ from tests.api.routes import ACTIONS, rule_of
 
 
 def certificate_der(node: Node) -> bytes:
-    text = node.security.certificates.api_files().certificate.read_text()
+    text = node.security.certificates.material.certificate.read_text()
     found = re.search("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", text, re.DOTALL)
     assert found
     return ssl.PEM_cert_to_DER_cert(found.group())

@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx
 import pytest
+import trio
 
 from novacron.security import Role
 from tests.api.calling import calling, records
@@ -31,7 +32,9 @@ def inside(node: Node) -> Path:
 async def narrowed(
     node: Node, *resources: str, role: Role = Role.OPERATOR
 ) -> AsyncIterator[httpx.AsyncClient]:
-    created = await node.security.tokens.create("narrowed", role, None, resources)
+    created = await trio.to_thread.run_sync(
+        node.security.tokens.create_blocking, "narrowed", role, None, resources
+    )
     async with calling(node) as client:
         client.headers["authorization"] = f"Bearer {created.secret}"
         yield client

@@ -59,7 +59,7 @@ ALLOWED_BLOCKING = {
     ("novacron/database/copies/sqlite_tables.py", "time.sleep"): "a command has no event loop",
     ("novacron/database/sqlite/opening.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/postgresql/migrate.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/security/filelock.py", "time.sleep"): IN_A_WORKER,
+    ("novacron/security/storage.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,

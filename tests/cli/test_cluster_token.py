@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -51,7 +53,7 @@ def test_one_is_made_by_the_running_node_and_printed(rest: Answers, token: Run) 
 
 
 def test_one_that_cannot_be_handed_over_is_revoked(
-    rest: Answers, token: Run, tmp_path: Path
+    rest: Answers, token: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rest.by_path["/api/v1/tokens"] = (201, MADE)
     rest.by_path[f"/api/v1/tokens/{MADE['id']}"] = (200, {"id": MADE["id"], "state": "revoked"})
@@ -60,6 +62,16 @@ def test_one_that_cannot_be_handed_over_is_revoked(
     status, out, err = token("create", "ci", "--role", "operator", "--output", str(taken))
     assert status == 1
     assert "File exists" in err
+    assert not rest.posted
+
+    class Failing(io.FileIO):
+        def write(self, data: object) -> int:
+            raise OSError(5, "Input/output error")
+
+    monkeypatch.setattr(os, "fdopen", Failing)
+    status, out, err = token("create", "ci", "--role", "operator", "--output", f"{taken}.new")
+    assert status == 1
+    assert "Input/output error" in err
     assert str(MADE["secret"]) not in out + err
     assert rest.deleted == [f"/api/v1/tokens/{MADE['id']}"]
     assert taken.read_text() == "precious"

@@ -14,7 +14,7 @@ from novacron.cli import main
 from novacron.cli.database import authorities_of
 from novacron.cli.stored import StoredNode
 from novacron.config.options import add_configuration_options
-from novacron.security.pki.join_token import parse
+from novacron.security.pki.join_tokens import parse
 from tests.cli.booted import Booted
 from tests.cli.conftest import write_node
 from tests.cluster.cluster import request_for

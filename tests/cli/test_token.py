@@ -88,10 +88,7 @@ def test_a_token_that_cannot_be_handed_over_is_not_left_valid(node: Booted, tmp_
     shown = node.run("token", "create", "x", "--role", "admin", "--output", output, fails=1)
     assert "File exists" in shown
     assert (tmp_path / "token").read_text() == "precious"
-    assert [entry["state"] for entry in node.json("token", "list")["tokens"]] == [
-        "active",
-        "revoked",
-    ]
+    assert len(node.json("token", "list")["tokens"]) == 1
 
 
 def test_a_token_that_cannot_be_recorded_is_not_made(
@@ -107,6 +104,9 @@ def test_a_token_that_cannot_be_recorded_is_not_made(
     assert "cannot write the audit log" in shown
     assert "the disk is full" in shown
     assert "nct_" not in shown
+    node.run("token", "create", "--role", "node", fails=1)
+    states = [entry["state"] for entry in node.json("token", "list")["tokens"]]
+    assert states == ["active", "revoked", "revoked"]
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ class Node:
         hashes = [key_hash(root.public_key()) for root in present]
         revocations.open_blocking(hashes, lambda: self.authority.certificates())
         self.revocations = revocations
-        self.rotation = Rotation(self.directory, self.settings, self.issuer, self.tokens, now=now)
+        self.rotation = Rotation(self.issuer)
 
     def step(self, name: str) -> None:
         if name == "finish":

@@ -15,9 +15,9 @@ from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.network import Network
 from novacron.network.session import PeerSession
-from novacron.security.pki import joining
+from novacron.security.pki import join_journal
 from novacron.security.pki.issuer import Issuer
-from novacron.security.pki.joining import Asked, Granted
+from novacron.security.pki.join_journal import Asked, Granted
 from novacron.security.pki.requests import make_request
 from tests.network.authority import Identity, node_id
 from tests.network.conftest import View, until
@@ -48,11 +48,11 @@ def join_directory(
 
     asked = Asked(node, key_hash(authority.public_key()), pem)
     grant = issuer.join(token, make_request(key, node, ("localhost", "127.0.0.1", "::1", *names)))
-    joining.write_granted(
+    join_journal.write_granted(
         directory,
         Granted(asked, grant.certificate, grant.authority, "", "a test", 0.0, grant.left_out, ()),
     )
-    assert joining.finish(directory)
+    assert join_journal.finish(directory)
 
 
 class TrustNode:
@@ -75,7 +75,7 @@ class TrustNode:
             NetworkSettings(port=0, seeds=tuple(seed.address for seed in seeds)),
             cast(Any, self.view),
         )
-        self.trust = Trust(self.security, self.network, cast(Any, self.view))
+        self.trust = Trust(self.security, self.network)
         await self.security.initialize(nursery)
         await self.network.initialize(nursery)
         await self.trust.initialize(nursery)

@@ -9,7 +9,6 @@ from typing import Any
 import trio
 
 from novacron.security.pki.inspection import key_hash
-from novacron.security.pki.join_tokens import JoinTokens
 from novacron.security.pki.own_material import OwnMaterial
 from novacron.security.pki.revocations import Revocations
 from novacron.security.pki.rotation import Progress, Rotation
@@ -25,7 +24,7 @@ def rotation_of(node: TrustNode) -> Rotation:
     hashes = [key_hash(root.public_key()) for root in roots]
     revocations.open_blocking(hashes, lambda: roots)
     issuer._revocations = revocations
-    return Rotation(node.directory, node.security._settings, issuer, JoinTokens(node.directory))
+    return Rotation(issuer)
 
 
 async def step(node: TrustNode, name: str, **options: Any) -> Progress:

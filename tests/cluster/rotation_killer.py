@@ -9,10 +9,10 @@ import shutil
 import sys
 from pathlib import Path
 
-from novacron.security.pki import roots
-from novacron.security.pki.holdings import Holding
+from novacron.security.pki import trust_bundle
 from novacron.security.pki.inspection import issued_by, key_hash, load_certificates
 from novacron.security.pki.revocations import check_list
+from novacron.security.pki.rotation_status import NodeReport
 from tests.cluster.authority_node import NOW, Node
 from tests.cluster.cluster import join_directory, node_id, request_for
 from tests.security.rotation_killer import in_a_child
@@ -28,9 +28,9 @@ def check(root: Path, trusted: bytes, known: int) -> None:
     the authority goes on issuing and revoking."""
     node = Node(root)
     data = node.authority.path.read_bytes()
-    document = roots.read(data)
+    document = trust_bundle.read(data)
     if document is not None and document.number > known:
-        roots.check(data, load_certificates(trusted, "before", ""), NOW)
+        trust_bundle.check(data, load_certificates(trusted, "before", ""), NOW)
     material = node.own.material()
     assert material.issuer == material.authorities[0]
     _, secret = node.tokens.create_blocking("x", 600.0, None)
@@ -49,9 +49,9 @@ def main(name: str, base: Path) -> int:
     node.issuer.revoke(OTHER)
     for before in BEFORE[name]:
         node.step(before)
-    node.rotation.holdings.note(node_id(4), Holding(1, "nobody", NOW), "nobody")
+    node.rotation.status.note(node_id(4), NodeReport(1, "nobody", NOW), "nobody")
     trusted = node.authority.path.read_bytes()
-    document = node.authority.document()
+    document = node.authority.bundle()
     known = document.number if document is not None else 0
     steps = 0
     while True:
@@ -73,12 +73,12 @@ def main(name: str, base: Path) -> int:
             node.step(name)
         progress = node.rotation.progress()
         assert progress.stage == STAGES[name], progress
-        present = node.authority.document()
+        present = node.authority.bundle()
         assert present is not None
         assert present.number == known + 1
         left = [path.name for path in node.directory.pki.glob("ca-*.key")]
         assert len(left) == (name in ("begin", "issue")), left
-        assert node.rotation.holdings.path.exists() == (name == "issue")
+        assert node.rotation.status.path.exists() == (name == "issue")
         # The key that is left is the issuing authority's.
         node.authority.key_of(key_hash(node.authority.certificate().public_key()))
         if name in ("finish", "abort"):

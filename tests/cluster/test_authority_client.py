@@ -25,7 +25,7 @@ from novacron.cluster.errors import (
 from novacron.errors import NovaCronError
 from novacron.security.errors import CertificateError, ClockSetBackError
 from novacron.security.pki.inspection import key_hash
-from novacron.security.pki.join_token import JoinTokenText
+from novacron.security.pki.join_tokens import JoinTokenText
 from tests.cluster.test_issuer import Holder
 from tests.cluster.test_joining import grant_to, opened, prepared
 from tests.security.stand_ins import OTHER_ID

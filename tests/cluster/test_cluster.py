@@ -11,7 +11,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from novacron.cluster import renewal
+from novacron.cluster import authority_requests
 from novacron.cluster.errors import RenewalError
 from novacron.cluster.messages import SIGN, STATE, pack
 from novacron.component import HealthDepth, HealthState
@@ -233,7 +233,7 @@ async def test_a_renewal_that_nobody_grants_says_who_was_asked_and_is_no_alarm_a
             await third.trust.renew()
         assert (await third.trust.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY
         material = third.security.certificates.material
-        third.security._now = lambda: material.not_after - 3600.0
+        third.security.now = lambda: material.not_after - 3600.0
         health = await third.trust.health_check(HealthDepth.SHALLOW)
         assert health.state is HealthState.DEGRADED
         assert "is not renewed" in health.message
@@ -243,7 +243,7 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
     async with chain(tmp_path) as ((first, second, third), _):
         joined = second.security.certificates.joined
         assert joined is not None
-        sign, _ = await trio.to_thread.run_sync(renewal._prepare, joined, b"")
+        sign, _ = await trio.to_thread.run_sync(authority_requests._prepare, joined, b"")
         # What the third node shows to everybody it meets.
         pem = (third.directory.pki / "node.pem").read_bytes()
         der = load_certificates(pem, "", "")[0].public_bytes(Encoding.DER)
@@ -254,7 +254,7 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
         foreign = cast(Any, type(joined))(
             joined.directory, joined.settings, third.id, (), joined.joined
         )
-        sign, _ = await trio.to_thread.run_sync(renewal._prepare, foreign, b"")
+        sign, _ = await trio.to_thread.run_sync(authority_requests._prepare, foreign, b"")
         with pytest.raises(RequestFailedError, match=f"for node {third.id}"):
             await session.request(SIGN, pack(sign), within=60)
 

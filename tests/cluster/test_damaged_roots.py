@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from novacron.security.errors import RootsError
-from novacron.security.pki import roots
-from novacron.security.pki.roots import Roots
+from novacron.security.errors import TrustBundleError
+from novacron.security.pki import trust_bundle
+from novacron.security.pki.trust_bundle import TrustBundle
 from tests.cluster.authority_node import NOW, Node
 
-FIELDS = Roots._fields
+FIELDS = TrustBundle._fields
 ANYTHING = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
     lambda inner: (
@@ -44,36 +44,36 @@ def block(body: Any) -> bytes:
 def test_a_list_with_other_bytes_is_the_same_or_refused(
     holder: Node, place: float, value: int, length: int
 ) -> None:
-    document = holder.authority.document()
+    document = holder.authority.bundle()
     assert document is not None
     data, trusted = document.block(), holder.authority.certificates()
     at = int(place * len(data))
     damaged = data[:at] + bytes((value,)) + data[at + length :]
-    with contextlib.suppress(RootsError):
-        assert roots.check(damaged, trusted, NOW) == document
+    with contextlib.suppress(TrustBundleError):
+        assert trust_bundle.check(damaged, trusted, NOW) == document
 
 
 @settings(max_examples=200, deadline=None)
 @given(changes=st.dictionaries(st.sampled_from(FIELDS), ANYTHING, min_size=1, max_size=3))
 def test_a_list_with_other_fields_is_refused(holder: Node, changes: dict[str, Any]) -> None:
-    document = holder.authority.document()
+    document = holder.authority.bundle()
     assert document is not None
     body = json.loads(json.dumps(document._asdict()))
     changed = {**body, **changes}
     if json.dumps(changed) == json.dumps(body):
         return
-    with pytest.raises(RootsError):
-        roots.check(block(changed), holder.authority.certificates(), NOW)
+    with pytest.raises(TrustBundleError):
+        trust_bundle.check(block(changed), holder.authority.certificates(), NOW)
 
 
 @settings(max_examples=100, deadline=None)
 @given(body=ANYTHING | st.dictionaries(st.sampled_from(FIELDS), ANYTHING))
 def test_what_is_no_list_is_refused(body: Any) -> None:
-    with pytest.raises(RootsError):
-        roots.read(block(body))
+    with pytest.raises(TrustBundleError):
+        trust_bundle.read(block(body))
 
 
 @given(st.binary(max_size=200))
 def test_bytes_without_one_hold_none_or_are_refused(data: bytes) -> None:
-    with contextlib.suppress(RootsError):
-        assert roots.read(data) is None
+    with contextlib.suppress(TrustBundleError):
+        assert trust_bundle.read(data) is None

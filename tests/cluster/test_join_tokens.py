@@ -10,7 +10,7 @@ import pytest
 from novacron.data_directory import DataDirectory
 from novacron.security.access.roles import Role
 from novacron.security.errors import JoinTokenError, TokenInvalidError, TokenNotFoundError
-from novacron.security.pki import join_token
+from novacron.security.pki import join_tokens
 from novacron.security.pki.join_tokens import GUESSES, JoinTokens
 from tests.security.stand_ins import NODE_ID, OTHER_ID, prepared
 from tests.security.tls import Clock
@@ -38,7 +38,7 @@ def test_a_token_carries_the_authoritys_hash_which_is_not_shown_to_anybody(
     tokens: JoinTokens,
 ) -> None:
     id, secret = tokens.create_blocking()
-    parsed = join_token.parse(f" {secret}_{HASH}\n")
+    parsed = join_tokens.parse(f" {secret}_{HASH}\n")
     assert parsed == (id, secret, HASH)
     assert HASH not in parsed.secret
 
@@ -56,7 +56,7 @@ def test_a_token_carries_the_authoritys_hash_which_is_not_shown_to_anybody(
 )
 def test_what_is_no_join_token_is_told_apart_and_not_repeated(text: str, why: str) -> None:
     with pytest.raises(JoinTokenError) as caught:
-        join_token.parse(text)
+        join_tokens.parse(text)
     assert why in caught.value.why
     assert len(text) < 6 or text not in str(caught.value)
 

@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cluster.joining import join
+from novacron.cluster.join import join
 from novacron.config.schema import SecuritySettings, Settings
 from novacron.data_directory import DataDirectory
 from novacron.security.errors import CertificateError, RequestRefusedError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.pki import joining
+from novacron.security.pki import join_journal
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.inspection import key_hash
-from novacron.security.pki.join_token import JoinTokenText
+from novacron.security.pki.join_journal import Asked, Granted
+from novacron.security.pki.join_tokens import JoinTokenText
 from novacron.security.pki.joined_material import read_joined
-from novacron.security.pki.joining import Asked, Granted
 from novacron.security.pki.names import canonical_name
 from novacron.security.pki.requests import make_request
 from tests.cluster.cluster import new_key
@@ -42,9 +42,9 @@ def grant_to(holder: Holder, directory: DataDirectory) -> Granted:
     authority = key_hash(holder.issuer.authority.certificate().public_key())
     grant = holder.issuer.join(holder.token(OTHER_ID), make_request(key, OTHER_ID, ["localhost"]))
     asked = Asked(OTHER_ID, authority, key_text)
-    joining.write_asked(directory, asked)
+    join_journal.write_asked(directory, asked)
     granted = Granted(asked, grant.certificate, grant.authority, "", "192.0.2.1:7400", 1.0, (), ())
-    joining.write_granted(directory, granted)
+    join_journal.write_granted(directory, granted)
     return granted
 
 
@@ -58,9 +58,9 @@ def test_what_was_granted_is_in_place_and_the_key_nowhere_else(
 ) -> None:
     directory = prepared(tmp_path / "node")
     granted = grant_to(holder, directory)
-    assert joining.finish(directory)
-    assert not joining.finish(directory)
-    assert not joining.journal(directory).exists()
+    assert join_journal.finish(directory)
+    assert not join_journal.finish(directory)
+    assert not join_journal.journal(directory).exists()
     joined = read_joined(directory)
     assert joined is not None
     assert (joined.authority, joined.source) == (granted.asked.authority, "192.0.2.1:7400")
@@ -80,7 +80,7 @@ def test_an_authority_of_its_own_is_set_aside_and_not_removed(
     opened(directory, holder)
     before = tree(directory.pki)
     grant_to(holder, directory)
-    joining.finish(directory)
+    join_journal.finish(directory)
     aside = {path.name.partition(".2")[0]: path.read_bytes() for path in quarantined(directory)}
     assert aside == {name: before[name] for name in ("ca.key", "ca.pem", "node.pem")}
     assert not (directory.pki / "ca.key").exists()
@@ -117,7 +117,7 @@ def test_cut_short_at_any_step_a_boot_goes_on_and_nothing_is_lost(
         with monkeypatch.context() as patch:
             patch.setattr(os, "rename", renamed)
             try:
-                joining.finish(directory)
+                join_journal.finish(directory)
             except Cut:
                 cut = True
             else:
@@ -151,7 +151,7 @@ def test_an_expired_certificate_says_that_the_node_has_to_join_again(
 def test_a_part_that_is_lost_or_damaged_is_named(tmp_path: Path, holder: Holder, name: str) -> None:
     directory = prepared(tmp_path / "node")
     grant_to(holder, directory)
-    joining.finish(directory)
+    join_journal.finish(directory)
     (directory.pki / name).write_bytes(b"\0" * 40)
     with pytest.raises(CertificateError, match=name.replace(".", r"\.")):
         opened(directory, holder)
@@ -164,17 +164,17 @@ def test_a_part_that_is_lost_or_damaged_is_named(tmp_path: Path, holder: Holder,
 def test_a_boot_before_the_grant_goes_on_as_it_was(tmp_path: Path, holder: Holder) -> None:
     directory = prepared(tmp_path / "node")
     asked = Asked(OTHER_ID, "f" * 64, new_key()[1])
-    joining.write_asked(directory, asked)
+    join_journal.write_asked(directory, asked)
     mine = opened(directory, holder)
     assert mine.joined is None
-    assert joining.read_asked(directory) == asked
+    assert join_journal.read_asked(directory) == asked
 
 
 def test_a_damaged_journal_is_no_obstacle(tmp_path: Path, holder: Holder) -> None:
     directory = prepared(tmp_path / "node")
-    joining.journal(directory).write_bytes(b"{")
-    assert joining.read_asked(directory) is None
-    assert not joining.finish(directory)
+    join_journal.journal(directory).write_bytes(b"{")
+    assert join_journal.read_asked(directory) is None
+    assert not join_journal.finish(directory)
     assert opened(directory, holder).joined is None
 
 
@@ -202,7 +202,7 @@ def test_a_new_authoritys_certificate_is_taken_only_with_the_same_key(
 def test_outside_certificates_go_before_a_join(tmp_path: Path, holder: Holder) -> None:
     directory = prepared(tmp_path / "node")
     grant_to(holder, directory)
-    joining.finish(directory)
+    join_journal.finish(directory)
     keyring = Keyring(directory)
     keyring.open()
     mine = Certificates(
@@ -222,10 +222,10 @@ def test_a_name_in_another_spelling_is_not_asked_for_for_ever(
     request = make_request(key, OTHER_ID, ["localhost", *map(canonical_name, said)])
     grant = holder.issuer.join(holder.token(OTHER_ID), request)
     asked = Asked(OTHER_ID, authority, key_text)
-    joining.write_granted(
+    join_journal.write_granted(
         directory, Granted(asked, grant.certificate, grant.authority, "", "x", 1.0, (), said)
     )
-    joining.finish(directory)
+    join_journal.finish(directory)
     mine = opened(directory, holder)
     assert mine.joined is not None
     assert set(mine.material.names) >= {"b.example", "2001:db8::7", "192.0.2.7"}
@@ -242,7 +242,7 @@ def test_names_that_no_certificate_can_have_are_refused_before_anything_is_sent(
     ):
         with pytest.raises(RequestRefusedError, match=why):
             join(DataDirectory(tmp_path), Settings(), ("192.0.2.1", 7400), token, names=names)
-    assert not joining.journal(DataDirectory(tmp_path)).exists()
+    assert not join_journal.journal(DataDirectory(tmp_path)).exists()
 
 
 def renewed_for(holder: Holder, mine: Certificates) -> tuple[bytes, bytes]:

@@ -12,15 +12,16 @@ import pytest
 import trio
 
 from novacron.cluster import trust as component
-from novacron.cluster.messages import REPORT, ROOTS, STATE, pack
-from novacron.cluster.reports import _prepare
+from novacron.cluster.authority_requests import _prove
+from novacron.cluster.messages import REPORT, ROOTS, STATE, Report, pack
 from novacron.component import HealthDepth, HealthState
 from novacron.errors import NovaCronError
 from novacron.network.errors import RequestFailedError
 from novacron.network.metrics import HANDSHAKE_FAILURES
 from novacron.security.errors import CertificateError, PeerRejectedError, RotationError
-from novacron.security.pki import roots
+from novacron.security.pki import trust_bundle
 from novacron.security.pki.revocations import check_list
+from novacron.security.pki.rotation_status import RotationStatus
 from tests.cluster.cluster import TrustNode, join_directory
 from tests.cluster.rotating import ready, rotation_of, step, trusting
 from tests.cluster.test_cluster import chain, running
@@ -255,16 +256,20 @@ async def test_an_authority_restored_from_within_the_rotation_takes_the_last_ste
         assert first.security.certificates.material.roots_number == 3
 
 
+def signed_report(path: Path, number: int) -> Report:
+    return _prove(Report, number, path)
+
+
 async def test_nobody_reports_for_another_node_nor_takes_a_report_back(tmp_path: Path) -> None:
     async with chain(tmp_path) as ((first, second, third), _):
         await step(first, "begin")
         await ready(first)
-        holdings = first.security.holdings()
-        before = holdings.read()
+        status = RotationStatus(first.directory)
+        before = status.read()
         session = await second.session(first)
         path = second.directory.pki / "node.pem"
-        mine = await trio.to_thread.run_sync(_prepare, path, 1)
-        theirs = await trio.to_thread.run_sync(_prepare, third.directory.pki / "node.pem", 1)
+        mine = await trio.to_thread.run_sync(signed_report, path, 1)
+        theirs = await trio.to_thread.run_sync(signed_report, third.directory.pki / "node.pem", 1)
         for forged in (
             mine._replace(certificate=theirs.certificate),
             theirs._replace(number=0),
@@ -272,27 +277,27 @@ async def test_nobody_reports_for_another_node_nor_takes_a_report_back(tmp_path:
         ):
             with pytest.raises(RequestFailedError, match="is not signed by the key of node"):
                 await session.request(REPORT, pack(forged), within=60)
-        old = await trio.to_thread.run_sync(_prepare, path, 0)
+        old = await trio.to_thread.run_sync(signed_report, path, 0)
         await session.request(REPORT, pack(old), within=60)
-        ahead = await trio.to_thread.run_sync(_prepare, path, 99)
+        ahead = await trio.to_thread.run_sync(signed_report, path, 99)
         with pytest.raises(RequestFailedError, match="there is no list of authorities 99 yet"):
             await session.request(REPORT, pack(ahead), within=60)
-        assert holdings.read() == before
+        assert status.read() == before
         # By way of another it is the same; from a node that holds no key it goes on once.
-        holdings.forget()
+        status.forget()
         await (await third.session(second)).request(REPORT, pack(theirs), within=60)
-        assert holdings.read()[third.id].number == 1
+        assert status.read()[third.id].number == 1
         with pytest.raises(RequestFailedError, match="does not hold the authority's key"):
             passed = pack(theirs._replace(passed_on=True))
             await (await third.session(second)).request(REPORT, passed, within=60)
-        kept = await trio.to_thread.run_sync(_prepare, path, 2)
+        kept = await trio.to_thread.run_sync(signed_report, path, 2)
         await step(first, "issue")
         await ready(first)
-        before = holdings.read()
+        before = status.read()
         await (await second.session(first)).request(REPORT, pack(kept), within=60)
-        assert holdings.read() == before
-        holdings.path.write_bytes(b"{")
-        assert holdings.read() == {}
+        assert status.read() == before
+        status.path.write_bytes(b"{")
+        assert status.read() == {}
 
 
 async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
@@ -302,15 +307,15 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
     async with chain(tmp_path) as ((first, second, third), nursery), running(other):
         await other.start(nursery)
         await step(other, "begin")
-        foreign = rotation_of(other)._authority.document()
+        foreign = rotation_of(other)._authority.bundle()
         await step(first, "begin")
         await trusting(1, third)
-        old = third.security.certificates.material.document
+        old = third.security.certificates.material.bundle
         await step(first, "issue")
         await ready(first)
         path = third.directory.pki / "ca.pem"
         present = path.read_bytes()
-        document = third.security.certificates.material.document
+        document = third.security.certificates.material.bundle
         assert document is not None
         assert foreign is not None
         assert old is not None
@@ -338,7 +343,7 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
             await session.request(STATE, pack(state), within=60)
             await until(lambda: not third.trust._latest)
             assert path.read_bytes() == present, why
-            assert third.security.certificates.material.document == document
+            assert third.security.certificates.material.bundle == document
             joined = third.security.certificates.joined
             assert joined is not None
             if why:
@@ -346,7 +351,7 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
                     joined.install_roots(lie)
             else:
                 assert joined.install_roots(lie) is False
-        assert roots.read(present) == document
+        assert trust_bundle.read(present) == document
 
 
 async def test_a_token_of_the_old_authority_is_good_until_the_rotation_is_finished(

@@ -14,15 +14,15 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from novacron.cluster.authority_client import check_presented
 from novacron.cluster.errors import LivedNodeError, WrongAuthorityError
-from novacron.cluster.joining import _check_left, _granted
+from novacron.cluster.join import _check_left, _granted
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
-from novacron.security.errors import PeerRejectedError, RootsError
+from novacron.security.errors import PeerRejectedError, TrustBundleError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.pki import joining, roots
+from novacron.security.pki import join_journal, trust_bundle
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.inspection import load_certificates
-from novacron.security.pki.joining import Asked
+from novacron.security.pki.join_journal import Asked
 from novacron.security.pki.requests import make_request
 from tests.cluster.authority_node import NOW, Node
 from tests.cluster.cluster import join_directory, new_key
@@ -48,8 +48,8 @@ def join(holder: Node, directory: DataDirectory, pin: str, **changes: Any) -> No
     answer = {**grant._asdict(), "revocations": "", "left_out": [], **changes}
     asked = Asked(OTHER, pin, pem, id)
     granted = _granted(asked, answer, authority, ("192.0.2.1", 7400), (), NOW)
-    joining.write_granted(directory, granted)
-    assert joining.finish(directory)
+    join_journal.write_granted(directory, granted)
+    assert join_journal.finish(directory)
 
 
 def opened(directory: DataDirectory, node: str = OTHER) -> Certificates:
@@ -91,10 +91,10 @@ def test_a_list_of_authorities_that_the_tokens_has_not_signed_is_refused_at_the_
     holder.step("begin")
     directory = prepared(tmp_path / "other")
     foreign = stranger.authority.path.read_text()
-    document = holder.authority.document()
+    document = holder.authority.bundle()
     assert document is not None
-    for lie in (foreign, document._replace(cluster="f" * 64).bundle().decode()):
-        with pytest.raises(RootsError, match="has not signed"):
+    for lie in (foreign, document._replace(cluster="f" * 64).pem().decode()):
+        with pytest.raises(TrustBundleError, match="has not signed"):
             join(holder, directory, old, authority=lie)
     assert not (directory.pki / "joined.json").exists()
 
@@ -172,7 +172,7 @@ def test_of_what_came_with_a_renewal_the_true_handover_alone_is_kept(
         each.public_bytes(Encoding.PEM)
         for each in load_certificates(grant.certificate.encode(), "", "")
     )
-    document = stranger.authority.document()
+    document = stranger.authority.bundle()
     assert document is not None
     for handover in (forged.encode(), document.handover.encode(), b"text\n" + leaf):
         mine.install(pem.encode(), leaf + handover + true)
@@ -194,7 +194,7 @@ def test_a_renewed_certificate_of_a_listed_authority_goes_out_as_a_newer_list(
     after = holder.authority.certificates()
     assert after[0].public_key() == before[0].public_key()
     assert (after[0] != before[0], after[1]) == (True, before[1])
-    document = roots.read(data)
+    document = trust_bundle.read(data)
     assert document is not None
     assert document.number == 2
     assert mine.joined.install_roots(data)

@@ -1,4 +1,4 @@
-"""What every :class:`novacron.security.keys.providers.SecretProvider` must do. Each case gets a *vault*
+"""What every :class:`novacron.security.keys.master_source.KeyReference` must do. Each case gets a *vault*
 with two master keys in it, as the machine of a node would have them."""
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ import pytest
 from novacron.errors import InvalidError, NovaCronError, TransientError
 from novacron.security.errors import KeyringError, SecretReferenceError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.master import MasterKey, Slot
-from novacron.security.keys.pkcs11_options import ModuleOptions
-from novacron.security.keys.providers import SecretProvider, provider_for
+from novacron.security.keys.master import MasterKey, ModuleOptions, Slot
+from novacron.security.keys.master_source import KeyReference
+from novacron.security.keys.references import read_secret
 from novacron.security.keys.ring_key import RingKey
 from tests.security.stand_ins import prepared
 
@@ -37,12 +37,12 @@ class Vault(ABC):
         self.environ: dict[str, str] = {}
         self.options = ModuleOptions()
 
-    def provider(self) -> SecretProvider:
+    def reference(self, text: str) -> KeyReference:
         """As a process that has just started has it."""
-        return provider_for(self.first, self.options, self.environ)
+        return KeyReference(text, self.options, self.environ)
 
     def key(self, reference: str) -> MasterKey:
-        return self.provider().open_master_key(reference)
+        return self.reference(reference).open()
 
     def keyring(self, root: Path, reference: str) -> Keyring:
         directory = prepared(root)
@@ -148,8 +148,9 @@ def what_is_away_is_reported_and_works_when_it_is_back(vault: Vault) -> None:
 def nothing_shows_a_key(vault: Vault) -> None:
     ring = RingKey.new()
     key = vault.key(vault.first)
-    shown = f"{key!r} {ring!r} {vault.provider()!r} {key.seal(ring)} "
-    shown += json.dumps(vault.provider().describe_master_key(vault.first))
+    reference = vault.reference(vault.first)
+    shown = f"{key!r} {ring!r} {reference!r} {key.seal(ring)} "
+    shown += json.dumps(reference.module and reference.module.describe())
     for secret in (*vault.secrets(), ring.key.hex().encode(), base64.b64encode(ring.key)):
         assert secret.decode() not in shown
 
@@ -157,13 +158,12 @@ def nothing_shows_a_key(vault: Vault) -> None:
 def a_key_is_made_where_there_is_none_and_never_replaced(vault: Vault) -> None:
     free = vault.free_reference()
     for reference in (vault.first, *([] if free is None else [free])):
-        provider = vault.provider()
         if reference == free:
-            assert provider.make_master_key(reference)["reference"] == reference
+            assert vault.reference(reference).make()["reference"] == reference
         ring = RingKey.new()
         slot = vault.key(reference).seal(ring)
         with pytest.raises(NovaCronError) as caught:
-            provider.make_master_key(reference)
+            vault.reference(reference).make()
         assert caught.value.remedy
         opened = vault.key(reference).unseal([slot])
         assert opened is not None
@@ -171,14 +171,18 @@ def a_key_is_made_where_there_is_none_and_never_replaced(vault: Vault) -> None:
 
 
 def what_is_read_is_what_is_there_now(vault: Vault) -> None:
-    provider = vault.provider()
     if not vault.hands_out:
-        with pytest.raises(SecretReferenceError, match="stays there"):
-            provider.read(vault.first, key="database.postgresql.password")
+        with pytest.raises(SecretReferenceError, match="none of file:, env:, credential:"):
+            read_secret(vault.first, environ=vault.environ, key="database.postgresql.password")
         return
     for secret in (b"first-password", b"second-password"):
         vault.replace(secret)
-        assert provider.read(vault.first, key="database.postgresql.password").strip() == secret
+        assert (
+            read_secret(
+                vault.first, environ=vault.environ, key="database.postgresql.password"
+            ).strip()
+            == secret
+        )
 
 
 def a_keyring_lives_on_it(vault: Vault) -> None:

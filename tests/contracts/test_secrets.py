@@ -7,13 +7,14 @@ import os
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import cached_property
 from pathlib import Path
 
 import pytest
 
 from bench.servers.softhsm import SoftHsm
-from novacron.security.keys.pkcs11_options import ModuleOptions
-from novacron.security.keys.providers import provider_for
+from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master_source import KeyReference
 from novacron.security.keys.references import read_secret
 from tests.contracts.check_secrets import CASES, Case, Vault, names
 
@@ -111,9 +112,17 @@ class ModuleVault(Vault):
             hsm.settings["pkcs11_pin"],
             refusals=root / "pin-refused.json",
         )
-        self.first, self.second = (f"pkcs11:token={hsm.label};object={n}" for n in ("one", "two"))
-        for reference in (self.first, self.second):
-            provider_for(reference, self.options, self.environ).make_master_key(reference)
+        self.first = self._made("one")
+
+    @cached_property
+    def second(self) -> str:  # type: ignore[override]
+        """Made on demand: each key costs a process, and few cases need two."""
+        return self._made("two")
+
+    def _made(self, label: str) -> str:
+        reference = f"pkcs11:token={self.hsm.label};object={label}"
+        self.reference(reference).make()
+        return reference
 
     def take_away(self) -> None:
         self.hsm.remove()
@@ -167,4 +176,4 @@ def test_a_credential_that_systemd_sealed_and_unsealed_is_the_key(tmp_path: Path
     environ = {"CREDENTIALS_DIRECTORY": str(directory)}
     reference = "credential:novacron-master"
     assert read_secret(reference, key="security.master_key", environ=environ).strip() == key
-    assert provider_for(reference, None, environ).open_master_key(reference).kind == "local"
+    assert KeyReference(reference, None, environ).open().kind == "local"

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bench.servers.softhsm import SoftHsm
+from novacron.security.keys.master import ModuleOptions
 from novacron.security.keys.pkcs11 import KeyModule
-from novacron.security.keys.pkcs11_options import ModuleOptions
 from novacron.security.keys.pkcs11_uri import parse
 
 _SOURCE = Path(__file__).with_name("faulty_module.c")

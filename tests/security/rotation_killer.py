@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.pkcs11_options import ModuleOptions
+from novacron.security.keys.master import ModuleOptions
 from tests.security.keyring_version_1 import write_version_1
 from tests.security.stand_ins import prepared
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.security import clock as module
+from novacron.security import storage
 from novacron.security.clock import ClockRecord
 from novacron.security.errors import StorageFailedError
 from tests.security.stand_ins import prepared
@@ -46,6 +46,6 @@ def test_a_disk_that_refuses_is_reported(tmp_path: Path, monkeypatch: pytest.Mon
     def read_only(*_: object, **__: object) -> None:
         raise OSError(30, "Read-only file system")
 
-    monkeypatch.setattr(module, "write_durably", read_only)
+    monkeypatch.setattr(storage, "write_durably", read_only)
     with pytest.raises(StorageFailedError, match="mounted read-only"):
         ClockRecord(prepared(tmp_path)).advance()

@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import HealthDepth, HealthState
 from novacron.security import Role
-from tests.security.stand_ins import make_security, tree
+from tests.security.stand_ins import make_security, tree, verified
 
 DEADLINE = 120.0
 
@@ -51,7 +51,7 @@ async def test_boot_and_stop_are_in_the_audit_log(tmp_path: Path) -> None:
             await security.initialize(nursery)
             await security.shutdown()
             nursery.cancel_scope.cancel()
-    verification = security.audit.verify()
+    verification = verified(security.audit)
     assert verification.ok, [str(problem) for problem in verification.problems]
     assert verification.records == 2
 

@@ -15,26 +15,15 @@ import pytest
 import trio
 
 from novacron import durable
-from novacron.security import clock
-from novacron.security.access import tokens
+from novacron.security import storage
 from novacron.security.audit import head as audit_head
 from novacron.security.audit import recovery as audit_recovery
 from novacron.security.errors import StorageFailedError
-from novacron.security.keys import master_source, stored_keyring
-from novacron.security.pki import authority, material, own_material
-from tests.security.stand_ins import make_security, tree
+from novacron.security.pki import material
+from tests.security.stand_ins import make_security, tree, verified
 
 DEADLINE = 120.0
-WRITERS = (
-    audit_head,
-    audit_recovery,
-    authority,
-    clock,
-    master_source,
-    own_material,
-    stored_keyring,
-    tokens,
-)
+WRITERS = (audit_head, audit_recovery, storage)
 
 
 class Killed(BaseException):
@@ -85,7 +74,7 @@ def complete(root: Path) -> None:
     security._open("0b0f6a5e-3c56-4d1c-9f0e-2f6a3f3d7c11")
     secret = (root / "secrets" / "admin.token").read_text().strip()
     assert security.tokens.authenticate(secret) is not None
-    assert security.audit.verify().ok
+    assert verified(security.audit).ok
     security.certificates.server_context()
     security.keyring.decrypt(security.keyring.encrypt(b"x", b"c"), b"c")
     security.audit.close_blocking()
@@ -225,11 +214,13 @@ def test_a_first_boot_without_another_thread_to_be_had_works_all_the_same(
 async def test_a_disk_that_is_full_at_the_first_boot_says_so_and_harms_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def full(*_: object, **__: object) -> None:
-        raise OSError(28, "No space left on device")
+    def full(path: Path, data: bytes, mode: int) -> None:
+        if path.parent.name == "pki":
+            raise OSError(28, "No space left on device")
+        durable.write_durably(path, data, mode=mode)
 
     with monkeypatch.context() as patch:
-        patch.setattr(authority, "write_durably", full)
+        patch.setattr(storage, "write_durably", full)
         security, _ = make_security(tmp_path)
         with trio.fail_after(DEADLINE):
             async with trio.open_nursery() as nursery:

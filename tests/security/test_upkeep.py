@@ -21,7 +21,7 @@ from novacron.security.audit.log import AuditLog
 from novacron.security.clock import ClockRecord
 from novacron.security.component import FILES_INTERVAL, UPKEEP_INTERVAL
 from novacron.security.errors import ClockSetBackError, StorageFailedError
-from tests.security.stand_ins import StandInNode, make_security
+from tests.security.stand_ins import StandInNode, make_security, verified
 
 DAY = 86400.0
 
@@ -88,7 +88,7 @@ async def test_a_certificate_is_renewed_and_a_key_rotated_while_the_node_runs(
         assert await health(security) is HealthState.HEALTHY
     assert node.said == []
     assert actions(security) == ["node.start", "key.rotate", "certificate.renew", "node.stop"]
-    assert security.audit.verify().ok
+    assert verified(security.audit).ok
 
 
 async def test_a_certificate_that_somebody_else_renewed_is_taken_within_a_minute(

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from novacron.security.access.token_record import LONGEST_TTL, NAME
+from novacron.security.access.token_policy import LONGEST_TTL, NAME
 
 
 class Request(BaseModel):

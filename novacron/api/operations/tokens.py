@@ -5,11 +5,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+import trio
+
 from novacron.api.errors import NotSharedError
 from novacron.api.operations.operation import Group, Operation
 from novacron.component import JsonObject
 from novacron.errors import UnavailableError
-from novacron.security.errors import TokenNotFoundError
 
 if TYPE_CHECKING:
     from novacron.api.operations import requests
@@ -36,13 +37,18 @@ class Tokens(Group):
         """Make a token. Its secret is in this answer and nowhere else."""
         shared = self._services.cluster_tokens
         scope = request.scope or ("node" if shared is None else "cluster")
+        wanted = (request.name, request.role, request.ttl, request.resources)
         if scope == "node":
-            created = await self._services.security.tokens.create(
-                request.name, request.role, request.ttl, request.resources
-            )
+            own = self._services.security.tokens
+            created = await trio.to_thread.run_sync(own.create_blocking, *wanted)
+        elif shared is not None:
+            created = await shared.create(*wanted, created_by=str(caller))
         else:
-            created = await self._shared.create(
-                request.name, request.role, request.ttl, request.resources, created_by=str(caller)
+            raise NotSharedError(
+                "there are no tokens of a cluster",
+                why="this node shares no database with others",
+                remedy="set database.engine to postgresql, or make a token of this node",
+                key="database.engine",
             )
         caller.target = created.id
         return {
@@ -56,28 +62,23 @@ class Tokens(Group):
     async def revoke(self, caller: Caller, request: requests.OfToken) -> JsonObject:
         """Make a token invalid: on this node from the next call on, on the others of its cluster
         within security.cluster_token_seconds at the latest."""
-        caller.target = request.id
-        try:
-            await self._services.security.tokens.revoke(request.id)
-            scope = "node"
-        except TokenNotFoundError:
-            if self._services.cluster_tokens is None:
-                raise
-            await self._services.cluster_tokens.revoke(request.id)
-            scope = "cluster"
-        return {"id": request.id, "state": "revoked", "scope": scope}
+        caller.target = id = request.id
+        if shared := self._cluster_store(id):
+            await shared.revoke(id)
+        else:
+            await trio.to_thread.run_sync(self._services.security.tokens.revoke_blocking, id)
+        return {"id": id, "state": "revoked", "scope": "cluster" if shared else "node"}
 
     async def rotate(self, caller: Caller, request: requests.RotationRequest) -> JsonObject:
         """Give a token, of this node or of its cluster, a new secret, which is in this answer and
         nowhere else. The old one is accepted until the grace is over, so that nobody is refused
         meanwhile."""
         caller.target = id = request.id
-        try:
-            created = await self._services.security.tokens.rotate(id, request.grace, request.ttl)
-        except TokenNotFoundError:
-            if self._services.cluster_tokens is None:
-                raise
-            created = await self._services.cluster_tokens.rotate(id, request.grace, request.ttl)
+        if shared := self._cluster_store(id):
+            created = await shared.rotate(id, request.grace, request.ttl)
+        else:
+            rotate = self._services.security.tokens.rotate_blocking
+            created = await trio.to_thread.run_sync(rotate, id, request.grace, request.ttl)
         return {"id": id, "secret": created.secret, "grace": request.grace}
 
     def table(self) -> tuple[Operation, ...]:
@@ -115,14 +116,6 @@ class Tokens(Group):
             ),
         )
 
-    @property
-    def _shared(self) -> ClusterTokens:
-        shared = self._services.cluster_tokens
-        if shared is None:
-            raise NotSharedError(
-                "there are no tokens of a cluster",
-                why="this node shares no database with others",
-                remedy="set database.engine to postgresql, or make a token of this node",
-                key="database.engine",
-            )
-        return shared
+    def _cluster_store(self, id: str) -> ClusterTokens | None:
+        """The cluster's tokens, unless *id* is one of this node's own or there is no cluster."""
+        return None if self._services.security.tokens.find(id) else self._services.cluster_tokens

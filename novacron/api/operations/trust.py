@@ -1,14 +1,14 @@
-"""Operations by which nodes join, certificates are looked after, and audit logs are held to what the
-cluster saw of them."""
+"""Operations for joining the cluster, renewing the node's certificate, and reading the audit log."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron import documents
+from novacron.address import is_wildcard, partition_address
 from novacron.api.errors import ClearTextError, NotHereError
 from novacron.api.operations.operation import Group, Operation
 from novacron.component import JsonObject
@@ -16,8 +16,6 @@ from novacron.component import JsonObject
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-
-_EVERYWHERE: Final = frozenset(("0.0.0.0", "::", "[::]"))
 
 
 class Trust(Group):
@@ -27,7 +25,7 @@ class Trust(Group):
         security = self._services.security
         name = caller.principal.name
         if not caller.private:
-            # Whoever listens has it now.
+            # An eavesdropper may have the token now.
             await trio.to_thread.run_sync(security.join_tokens.revoke_blocking, name)
             raise ClearTextError(
                 "the join is refused",
@@ -35,7 +33,7 @@ class Trust(Group):
                 remedy="set api.tls to on here, and make another token",
                 key="api.tls",
             )
-        issuer = security.issuer()
+        issuer = await trio.to_thread.run_sync(security.issuer)
         grant = await trio.to_thread.run_sync(issuer.join, name, request.csr.encode())
         caller.target = f"node:{grant.node_id}"
         return {
@@ -66,9 +64,9 @@ class Trust(Group):
         services = self._services
         if services.configuration.settings.database.engine != "postgresql":
             return {"shared": False, "append_only": None, "anchors": []}
-        from novacron.cluster.anchor_table import AnchorTable
+        from novacron.cluster.checkpoints import CheckpointTable
 
-        table = AnchorTable(services.database)
+        table = CheckpointTable(services.database)
         found = await table.newest(request.node_id)
         may_change = await table.may_change()
         # In a thread: a list of thousands takes the loop's time otherwise.
@@ -77,7 +75,7 @@ class Trust(Group):
 
     async def audit(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
         """Records of this node's audit log, newest first: ask again with `next` as `before`."""
-        from novacron.security.audit.reading import newest
+        from novacron.security.audit.pages import newest
 
         directory = self._services.security.audit.directory
         return await trio.to_thread.run_sync(
@@ -114,5 +112,5 @@ class Trust(Group):
         """Where other nodes reach this one; only the port where it listens on every address."""
         given = self._services.configuration.settings.network.advertise_address
         address = given or self._services.node.addresses.get("peer", "")
-        host, colon, port = address.rpartition(":")
-        return colon + port if host in _EVERYWHERE else address
+        host, port = partition_address(address)
+        return f":{port}" if port and is_wildcard(host) else address

@@ -1,12 +1,15 @@
-"""Who may do what: the one table, and the one decision, for every way into a node.
+"""The role check: :data:`RULES` says which role each action needs, and :func:`decide` applies it.
 
-An action is what is done, whichever way it was asked for: REST maps its routes to actions, requests
-of peers are actions by their own names. What is not in the table is denied.
+``api/rest/gate.py`` calls it for every call by REST, gRPC and WebSocket, ``network/guard.py`` for
+every request of a peer. A call that one node passes on is checked again by the node that answers.
 
-A caller's *resources* narrow what its role gives, see :mod:`novacron.security.access.resources`. Of each kind
-of resource they name, only what they name is the caller's; kinds they do not name are as the role
-gives them. An action that concerns none of the kinds they name is denied, but for looking at what any
-viewer may see of the node: so a kind that comes later is closed to tokens made before.
+Each row in ``api/operations`` names its action; a peer's request is an action by its own name. An
+action without a rule is denied.
+
+A token may be narrowed to *resources* (:mod:`novacron.security.access.resources`). If it names
+tenants, it reaches only those tenants, and likewise for directories. An action that concerns none of
+the kinds it names is denied, except for reading what any viewer may see of the node. So a kind of
+resource that is added later is closed to older narrowed tokens.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class Rule(Record):
 
 
 _TRANSFER = ("tenant", "directory")
-"""Whose files, and which of this node."""
+"""A transfer concerns the tenant that owns the files, and their directory on this node."""
 
 RULES: dict[str, Rule] = {
     "status.read": Rule(Role.VIEWER, node=True),
@@ -108,7 +111,7 @@ RULES: dict[str, Rule] = {
     "token.create": Rule(Role.ADMIN, changes=True),
     "token.revoke": Rule(Role.ADMIN, changes=True),
     "token.rotate": Rule(Role.ADMIN, changes=True),
-    # Numbers, times and hashes: whoever is to look whether a log was rewritten needs no more rights.
+    # Numbers, times and hashes: an auditor who checks a log needs no further rights.
     "anchors.read": Rule(Role.VIEWER),
     # For join tokens alone, and all that they are for.
     "node.join": Rule(Role.JOIN, changes=True),

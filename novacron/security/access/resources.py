@@ -1,4 +1,4 @@
-"""What a caller's role can be narrowed to: patterns ``kind:name`` that name tenants and directories. Pure.
+"""Patterns ``kind:name`` that narrow a token to some tenants and directories.
 
 A pattern names one resource, everything below a directory, or with ``*`` at its end whatever begins
 so; ``*`` alone is everything.
@@ -13,9 +13,9 @@ from collections.abc import Iterable, Sequence
 from novacron.security.errors import TokenInvalidError
 
 EVERYTHING: tuple[str, ...] = ("*",)
-"""Of a caller that is not narrowed."""
+"""The patterns of a caller that is not narrowed."""
 MOST_PATTERNS = 32
-"""Of one token. Each is compared with each resource of a call; more is a sign that a group is missing."""
+"""Patterns per token. Each is compared with each resource of a call; more is a sign that a group is missing."""
 LONGEST_PATTERN = 512
 
 _TENANT = re.compile(r"[A-Za-z0-9._-]{1,64}|[A-Za-z0-9._-]{0,63}\*")
@@ -62,9 +62,9 @@ def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
     """
     kept = sorted({_checked(pattern) for pattern in patterns})
     if not kept:
-        raise _invalid("it is narrowed to nothing", "name a resource, or leave them out")
+        raise invalid_token("it is narrowed to nothing", "name a resource, or leave them out")
     if len(kept) > MOST_PATTERNS:
-        raise _invalid(
+        raise invalid_token(
             f"it is narrowed to {len(kept)} resources, {MOST_PATTERNS} at most are compared",
             "name a directory above them, or a beginning with *",
         )
@@ -76,30 +76,34 @@ def _checked(pattern: str) -> str:
     if pattern == "*":
         return pattern
     if len(pattern) > LONGEST_PATTERN or not pattern.isprintable():
-        raise _invalid(
+        raise invalid_token(
             f"a resource has at most {LONGEST_PATTERN} printable characters", "write it shorter"
         )
     if kind == "tenant":
         if _TENANT.fullmatch(name) is None:
-            raise _invalid(
+            raise invalid_token(
                 f"{name[:80]!r} is no name of a tenant",
                 "use 1 to 64 of A-Z a-z 0-9 . _ -, with * at the end for all that begin so",
             )
         return pattern
     if kind == "directory":
         if not name.startswith("/"):
-            raise _invalid(f"the directory {name[:80]!r} is not absolute", "write it from / on")
+            raise invalid_token(
+                f"the directory {name[:80]!r} is not absolute", "write it from / on"
+            )
         if ".." in name.split("/"):
-            raise _invalid(f"the directory {name[:80]!r} goes up with ..", "write where it leads")
+            raise invalid_token(
+                f"the directory {name[:80]!r} goes up with ..", "write where it leads"
+            )
         if name.endswith("*"):
             parent, _, start = name[:-1].rpartition("/")
             return f"{directory(parent).rstrip('/')}/{start}*"
         return directory(name)
-    raise _invalid(
+    raise invalid_token(
         f"{pattern[:80]!r} names no kind of resource",
         "write tenant:NAME, directory:/PATH, or * for everything",
     )
 
 
-def _invalid(why: str, remedy: str) -> TokenInvalidError:
+def invalid_token(why: str, remedy: str) -> TokenInvalidError:
     return TokenInvalidError("cannot make the token", why=why, remedy=remedy)

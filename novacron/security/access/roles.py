@@ -1,8 +1,10 @@
-"""Who may do what."""
+"""The roles and their order, and the authenticated caller. ``policy.py`` checks them."""
 
 from __future__ import annotations
 
 import enum
+
+from novacron.record import Record
 
 
 class Role(enum.StrEnum):
@@ -30,34 +32,13 @@ class Role(enum.StrEnum):
 _RANK = {Role.VIEWER: 1, Role.OPERATOR: 2, Role.ADMIN: 3}
 
 
-class Principal:
+class Principal(Record):
     """An authenticated caller."""
 
-    __slots__ = ("kind", "name", "resources", "role")
-
-    def __init__(
-        self, kind: str, name: str, role: Role, resources: tuple[str, ...] = ("*",)
-    ) -> None:
-        self.kind = kind
-        """``token``, ``certificate`` or ``join``."""
-        self.name = name
-        """The token's id, or the node's id: what the audit log names."""
-        self.role = role
-        self.resources = resources
-        """What the role is narrowed to; see :mod:`novacron.security.access.resources`."""
-
-    def __repr__(self) -> str:
-        return f"Principal({self.kind}:{self.name}, {self.role.value})"
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Principal):
-            return NotImplemented
-        return (self.kind, self.name, self.role, self.resources) == (
-            other.kind,
-            other.name,
-            other.role,
-            other.resources,
-        )
-
-    def __hash__(self) -> int:
-        return hash((self.kind, self.name, self.role, self.resources))
+    kind: str
+    """``token``, ``certificate`` or ``join``."""
+    name: str
+    """The id of the token or of the node, as the audit log names it."""
+    role: Role
+    resources: tuple[str, ...] = ("*",)
+    """Patterns that narrow the role; see :mod:`novacron.security.access.resources`."""

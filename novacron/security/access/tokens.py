@@ -1,58 +1,34 @@
-"""API tokens: ``nct_<id>_<secret>``, 256 random bits, of which only a SHA-256 hash is stored.
+"""A node's own API tokens in ``secrets/tokens.json``, and the file store that join tokens use too.
 
-A plain hash is enough, since there is nothing to guess: stretching (argon2 and its like) is for
-secrets that people choose. The prefix lets secret scanners find a token that leaked.
-
-The node and ``novacron token`` change the same file under a lock; the node takes over what the
-command line wrote at the next request.
+The node and ``novacron token`` change the same file under a lock; the node sees a change at the next
+request. The rules for tokens are in :mod:`novacron.security.access.token_policy`.
 """
 
 from __future__ import annotations
 
 import base64
-import binascii
+import contextlib
 import logging
-import secrets
 import time
-from collections.abc import Callable, Iterable
-from typing import Any, Literal
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import remove_durably, write_durably
+from novacron.durable import remove_durably
+from novacron.errors import SecurityError
 from novacron.observe import Counter
-from novacron.security.access.resources import EVERYTHING, check_patterns, is_narrowed
+from novacron.security.access import token_policy
+from novacron.security.access.resources import EVERYTHING, is_narrowed
 from novacron.security.access.roles import Principal, Role
-from novacron.security.access.token_record import (
-    LONGEST_SECRET,
-    CreatedToken,
-    Token,
-    check_grace,
-    check_name,
-    check_role,
-    check_ttl,
-    hash_token,
-    new_secret,
-    rotated,
-    split_token,
-)
-from novacron.security.errors import (
-    TokenInvalidError,
-    TokenLimitError,
-    TokenNotFoundError,
-    storage_failure,
-)
-from novacron.security.filelock import held
+from novacron.security.access.token_policy import PREFIX, CreatedToken, Token, split_token
+from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
 from novacron.security.keys.references import read_secret_file, register_token
+from novacron.security.storage import held, read_document, read_record, write_document, write_file
 
 TOKEN_LIMIT = 1000
-"""Tokens that may be usable at once. All are read at each change; this keeps that below 1 ms."""
-_KEEP_DEAD = 30 * 86400.0
-"""Seconds an expired or revoked token stays in the list, so that an operator still finds it."""
-_NOBODY = Token("", "", Role.VIEWER, b"\0" * 32, 0.0, None)
-VERSIONS = (1, 2)
-"""Of the file. The second is written once a token is narrowed: a release that knows the first alone
-would take a narrowed token for one that is not, and must refuse the file instead."""
+"""Usable tokens in one file. The whole file is read and written at each change."""
 
 _LOG = logging.getLogger("novacron.security")
 _CHECKS = Counter(
@@ -60,341 +36,251 @@ _CHECKS = Counter(
 )
 
 
-# Named here, because inside the class below ``list`` is a method.
-Warnings = list[str]
-Descriptions = list[dict[str, Any]]
+class StoredToken(Protocol):
+    @property
+    def id(self) -> str: ...
+    @property
+    def expires(self) -> float | None: ...
+    @property
+    def revoked(self) -> float | None: ...
+    def state(self, now: float) -> str: ...
+    def describe(self, now: float) -> dict[str, Any]: ...
+    def _replace(self, **changes: Any) -> Self: ...
 
 
-class Tokens:
-    """The tokens of a node. Methods that end in ``_blocking`` belong in a worker thread."""
+T = TypeVar("T", bound=StoredToken)
+
+
+class TokenFile(ABC, Generic[T]):
+    """Tokens of one kind in a file. Methods that end in ``_blocking`` belong in a worker thread.
+
+    A change is durable when it returns. If it raises StorageFailedError, or TokenInvalidError for a
+    damaged file, nothing was changed.
+    """
+
+    file_name: ClassVar[str]
+    versions: ClassVar[tuple[int, ...]]
+    kind: ClassVar[str]
+    remedy: ClassVar[str]
+    """For the operator who finds the file damaged."""
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
-        self.path = directory.secrets / "tokens.json"
-        self.admin_path = directory.secrets / "admin.token"
-        self._directory = directory
-        self._lock_path = directory.secrets / "tokens.lock"
+        self.path = directory.secrets / self.file_name
         self._now = now
-        # One value: a worker thread changes tokens while the loop may be reading the file.
-        self._known: tuple[dict[str, Token], documents.Stamp | None] = ({}, None)
-        self._complained: documents.Stamp | Literal[False] | None = False
-        self._registered: set[bytes] = set()
+        # One value, since the event loop and a worker thread may replace it at the same time: the
+        # tokens of one file and the stamp of another must never be taken for a pair.
+        self._known: tuple[dict[str, T], documents.Stamp | None] = ({}, None)
 
-    def __repr__(self) -> str:
-        return f"Tokens({len(self._known[0])})"
+    @abstractmethod
+    def _decode(self, entry: Any) -> T: ...
 
-    # --- Life -----------------------------------------------------------------------------------
+    @abstractmethod
+    def _encode(self, tokens: Iterable[T]) -> dict[str, Any]: ...
 
-    def open_blocking(self, *, create: bool = True) -> tuple[bool, Warnings]:
-        """Read the tokens; the first boot makes one for the administrator.
+    @abstractmethod
+    def _current(self) -> dict[str, T]:
+        """The tokens that count now. Costs a ``stat``, and a read when the file has changed."""
 
-        The token's file is written before its hash: a crash between the two leaves a file that the
-        next boot adopts, never a token nobody knows.
+    def find(self, id: str | None) -> T | None:
+        return self._current().get(id or "")
 
-        Returns whether the token was made, and warnings for the operator.
+    def list(self) -> list[dict[str, Any]]:
+        """Every token, oldest first, including those that expired or were revoked lately."""
+        found = [token.describe(self._now()) for token in self._current().values()]
+        return sorted(found, key=lambda entry: (entry["created"], entry["id"]))
 
-        Raises:
-          StorageFailedError: the disk refuses.
-          SecretReferenceError: ``secrets/admin.token`` is open to others.
-        """
-        warnings: Warnings = []
-        try:
-            self._load()
-            return False, warnings
-        except FileNotFoundError:
-            pass
-        except ValueError as exc:
-            if not create:
-                raise _damaged(self.path, str(exc)) from exc
-            where = self._directory.quarantine(self.path)
-            warnings.append(
-                f"The API tokens were damaged ({exc}) and lie in {where} now: none of them is "
-                f"valid any more. A new administrator's token is in {self.admin_path}."
-            )
-            remove_durably(self.admin_path)
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
-        if not create:
-            return False, warnings
-        with held(self._lock_path):
-            secret = self._admin_secret()
-            id = secret.split("_", 2)[1]
-            first = Token(
-                id, "first administrator", Role.ADMIN, hash_token(secret), self._now(), None
-            )
-            self._save({id: first})
-        return True, warnings
+    def revoke_blocking(self, id: str) -> None:
+        """Make a token invalid; twice is harmless. Raises TokenNotFoundError if there is none."""
+        with self._changing() as tokens:
+            token = _existing(tokens, id, "revoke")
+            if token.revoked is None:
+                self._save({**tokens, id: token._replace(revoked=self._now())})
 
-    def _admin_secret(self) -> str:
-        if self.admin_path.exists():
-            text = read_secret_file(self.admin_path, key="system.data_dir").decode(
-                "ascii", "replace"
-            )
-            if split_token(text.strip()) is not None:
-                register_token(text.strip())
-                return text.strip()
-        secret = new_secret(secrets.token_hex(8))
-        register_token(secret)
-        self._write_admin_file(secret)
-        return secret
-
-    # --- Use ------------------------------------------------------------------------------------
-
-    def authenticate(self, secret: str) -> Principal | None:
-        """Whose token *secret* is; None when it is nobody's, has expired or was revoked.
-
-        Costs a ``stat``, and a read of the file when it has changed.
-        """
-        self._refresh()
-        parts = split_token(secret)
-        token = self._known[0].get(parts) if parts is not None else None
-        now = self._now()
-        digest = hash_token(secret[:LONGEST_SECRET])
-        # Also without such a token something is compared: how long it takes tells nothing.
-        accepted = (token or _NOBODY).accepts(digest, now)
-        if token is None or accepted is None:
-            _CHECKS.inc("unknown")
-            return None
-        if not token.usable(now):
-            _CHECKS.inc(token.state(now))
-            return None
-        # Told apart, so that an operator sees whether a secret that was replaced is still in use.
-        _CHECKS.inc("accepted" if accepted == "current" else "former")
-        if digest not in self._registered:
-            # From now on a log line that quotes a request cannot give it away.
-            self._registered.add(digest)
-            register_token(secret)
-        return Principal("token", token.id, token.role, token.resources)
-
-    def list(self) -> Descriptions:
-        """Every token, oldest first, those that were revoked lately included."""
-        self._refresh()
-        now = self._now()
-        ordered = sorted(self._known[0].values(), key=lambda token: (token.created, token.id))
-        return [token.describe(now) for token in ordered]
-
-    async def create(
-        self,
-        name: str,
-        role: Role | str,
-        ttl: float | None = None,
-        resources: Iterable[str] = EVERYTHING,
-    ) -> CreatedToken:
-        """Make a token that is valid for *ttl* seconds, or until it is revoked, and narrowed to
-        *resources*.
-
-        Raises:
-          TokenInvalidError: the name, the role, a resource or the time to live makes no sense.
-          TokenLimitError: there are too many.
-          StorageFailedError: it could not be kept; it is not valid.
-        """
-        import trio
-
-        return await trio.to_thread.run_sync(self.create_blocking, name, role, ttl, resources)
-
-    async def rotate(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
-        """Give the token *id* a new secret, durably, before this returns; the old one is accepted
-        for *grace* seconds more. With *ttl* it is valid that long from now, else as long as before.
-
-        Raises:
-          TokenNotFoundError: there is no such token that is usable.
-          TokenInvalidError: one of the two times makes no sense.
-          TokenLimitError: it was rotated too often within its grace.
-          StorageFailedError: that could not be kept; the token is as it was.
-        """
-        import trio
-
-        return await trio.to_thread.run_sync(self.rotate_blocking, id, grace, ttl)
-
-    async def revoke(self, id: str) -> None:
-        """Make the token *id* invalid, durably, before this returns. Twice is harmless.
-
-        Raises:
-          TokenNotFoundError: there is no such token.
-          StorageFailedError: that could not be kept; the token is still valid.
-        """
-        import trio
-
-        await trio.to_thread.run_sync(self.revoke_blocking, id)
-
-    def create_blocking(
-        self,
-        name: str,
-        role: Role | str,
-        ttl: float | None = None,
-        resources: Iterable[str] = EVERYTHING,
-    ) -> CreatedToken:
-        role = check_role(role)
-        check_name(name)
-        check_ttl(ttl)
-        narrowed = check_patterns(resources)
-        now = self._now()
-        with held(self._lock_path):
-            tokens = self._fresh()
-            if sum(token.usable(now) for token in tokens.values()) >= TOKEN_LIMIT:
+    def _add(self, token: T) -> None:
+        with self._changing() as tokens:
+            if sum(each.state(self._now()) == "active" for each in tokens.values()) >= TOKEN_LIMIT:
                 raise TokenLimitError(
-                    "cannot make the token",
+                    f"cannot make the {self.kind}",
                     why=f"there are {TOKEN_LIMIT} usable ones already",
                     remedy="revoke some with `novacron token revoke`",
                 )
-            id = secrets.token_hex(8)
-            secret = new_secret(id)
+            self._save({**tokens, token.id: token})
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[dict[str, T]]:
+        """Lock the file, and yield the tokens that it holds."""
+        with held(self.path.with_suffix(".lock")):
+            yield self._load() or {}
+
+    def _load(self) -> dict[str, T] | None:
+        """Read the file; None if there is none."""
+        stamp = documents.stamp(self.path)
+        try:
+            if (body := read_document(self.path, *self.versions)) is None:
+                return None
+            tokens = {token.id: token for token in map(self._decode, body["tokens"])}
+        except (ValueError, KeyError, TypeError) as exc:
+            why = str(exc) if isinstance(exc, ValueError) else "a field is missing or wrong"
+            raise TokenInvalidError(
+                f"cannot read the {self.kind}s {self.path}", why=why, remedy=self.remedy
+            ) from exc
+        self._known = tokens, stamp
+        return tokens
+
+    def _save(self, tokens: dict[str, T]) -> None:
+        horizon = self._now() - token_policy.KEEP_DEAD
+        kept = {
+            id: token
+            for id, token in tokens.items()
+            if max(token.revoked or 0.0, token.expires or 0.0) > horizon
+            or (token.revoked is None and token.expires is None)
+        }
+        write_document(self.path, self._encode(kept.values()))
+        self._known = kept, documents.stamp(self.path)
+
+
+class Tokens(TokenFile[Token]):
+    """The API tokens of one node."""
+
+    file_name = "tokens.json"
+    versions = (1, 2)
+    kind = "API token"
+    remedy = (
+        "restore the file from a backup, or start the node: it sets the file aside and makes a new "
+        "administrator's token"
+    )
+
+    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
+        super().__init__(directory, now=now)
+        self.admin_path = directory.secrets / "admin.token"
+        self._directory = directory
+        self._complained: documents.Stamp | Literal[False] | None = False
+        self._masked: set[int] = set()
+
+    def open_blocking(self, *, create: bool = True) -> tuple[bool, list[str]]:
+        """Read the tokens; the first boot makes one for the administrator. Returns whether it did,
+        and warnings for the operator.
+
+        Raises:
+          SecretReferenceError: ``secrets/admin.token`` is open to others.
+        """
+        warnings = []
+        try:
+            if self._load() is not None or not create:
+                return False, []
+        except TokenInvalidError as exc:
+            if not create:
+                raise
+            where = self._directory.quarantine(self.path)
+            warnings.append(
+                f"The API tokens were damaged ({exc.why}) and lie in {where} now: none of them is "
+                f"valid any more. A new administrator's token is in {self.admin_path}."
+            )
+            remove_durably(self.admin_path)
+        with self._changing():
+            # The secret is written before its hash: a crash between the two leaves a file that the
+            # next boot adopts, never a token that nobody knows.
+            id, secret = self._first_secret()
+            hash = token_policy.hash_token(secret)
+            self._save({id: Token(id, "first administrator", Role.ADMIN, hash, self._now(), None)})
+        return True, warnings
+
+    def _first_secret(self) -> CreatedToken:
+        if self.admin_path.exists():
+            data = read_secret_file(self.admin_path, key="system.data_dir")
+            secret = data.decode("ascii", "replace").strip()
+            if id := split_token(secret):
+                register_token(secret)
+                return CreatedToken(id, secret)
+        created = token_policy.mint(PREFIX)
+        write_file(self.admin_path, f"{created.secret}\n".encode())
+        return created
+
+    def authenticate(self, secret: str) -> Principal | None:
+        """The holder of *secret*; None if the token is unknown, has expired or was revoked."""
+        holder = token_policy.verify(self.find(split_token(secret)), secret, self._now(), _CHECKS)
+        if holder is not None and hash(secret) not in self._masked:
+            # From now on a log line that quotes a request cannot give it away.
+            self._masked.add(hash(secret))
             register_token(secret)
-            expires = None if ttl is None else now + ttl
-            made = Token(id, name, role, hash_token(secret), now, expires, resources=narrowed)
-            self._replace({**tokens, id: made})
-        return CreatedToken(id, secret)
+        return holder
+
+    def create_blocking(
+        self, name: str, role: str, ttl: float | None = None, resources: Iterable[str] = EVERYTHING
+    ) -> CreatedToken:
+        """Store a :func:`token_policy.new_token`. Raises TokenLimitError if there are too many."""
+        token, created = token_policy.new_token(PREFIX, name, role, ttl, resources, self._now())
+        self._add(token)
+        return created
 
     def rotate_blocking(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
-        check_grace(grace)
-        check_ttl(ttl)
-        with held(self._lock_path):
-            tokens = self._fresh()
-            token = tokens.get(id)
-            if token is None:
-                raise TokenNotFoundError(
-                    f"cannot rotate the token {id[:32]!r}",
-                    why="there is no token with this id",
-                    remedy="list them with `novacron token list`, or make a new one",
-                )
-            secret = new_secret(id)
-            made = rotated(token, hash_token(secret), self._now(), grace, ttl)
-            register_token(secret)
-            self._replace({**tokens, id: made})
-            if self._is_admin_file(id):
-                # What the command line of this machine uses. After the hash: until then the old
-                # secret in it is the valid one.
-                self._write_admin_file(secret)
-        return CreatedToken(id, secret)
+        """Give a token a new secret; see :func:`token_policy.rotated`."""
+        with self._changing() as tokens:
+            before = _existing(tokens, id, "rotate")
+            token, created = token_policy.rotated(PREFIX, before, grace, ttl, self._now())
+            self._save({**tokens, id: token})
+            if self._is_in_admin_file(id):
+                # After the hash: until then the old secret in this file is the valid one.
+                write_file(self.admin_path, f"{created.secret}\n".encode())
+        return created
 
     def revoke_blocking(self, id: str) -> None:
-        with held(self._lock_path):
-            tokens = self._fresh()
-            token = tokens.get(id)
-            if token is None:
-                raise TokenNotFoundError(
-                    f"cannot revoke the token {id[:32]!r}",
-                    why="there is no token with this id",
-                    remedy="list them with `novacron token list`",
-                )
-            if token.revoked is None:
-                dead = Token(
-                    id,
-                    token.name,
-                    token.role,
-                    token.hash,
-                    token.created,
-                    token.expires,
-                    self._now(),
-                    token.resources,
-                )
-                self._replace({**tokens, id: dead})
-            # A file with a token that is no longer valid would only mislead; and should the list
-            # be lost, it must not be adopted again.
-            self._remove_admin_file(id)
-
-    def _remove_admin_file(self, id: str) -> None:
-        if self._is_admin_file(id):
+        super().revoke_blocking(id)
+        if self._is_in_admin_file(id):
+            # If the list is ever lost, a boot must not adopt the revoked token from this file.
             remove_durably(self.admin_path)
 
-    def _is_admin_file(self, id: str) -> bool:
+    def _is_in_admin_file(self, id: str) -> bool:
         try:
-            text = self.admin_path.read_text("ascii", "replace").strip()
+            return split_token(self.admin_path.read_text("ascii", "replace").strip()) == id
         except OSError:
             return False
-        return split_token(text) == id
 
-    def _write_admin_file(self, secret: str) -> None:
-        try:
-            write_durably(self.admin_path, secret.encode() + b"\n", mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", self.admin_path, exc) from exc
-
-    # --- The file -------------------------------------------------------------------------------
-
-    def _refresh(self) -> None:
+    def _current(self) -> dict[str, Token]:
         stamp = documents.stamp(self.path)
-        if stamp in (self._known[1], self._complained):
-            return
-        try:
-            self._load()
-        except (OSError, ValueError) as exc:
-            # Keeping what was read before is the safe side: revoked tokens stay revoked.
-            self._complained = stamp
-            _LOG.error(
-                "The API tokens in %s changed and cannot be read; the ones read before stay in "
-                "use. Restore the file from a backup.",
-                self.path,
-                extra={"why": str(exc)},
-            )
-
-    def _fresh(self) -> dict[str, Token]:
-        """The tokens as they are on disk, which is what a change starts from."""
-        try:
-            if documents.stamp(self.path) != self._known[1]:
-                self._load()
-        except FileNotFoundError:
-            return {}
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
-        except ValueError as exc:
-            raise _damaged(self.path, str(exc)) from exc
+        if stamp not in (self._known[1], self._complained):
+            try:
+                why = "the file is gone" if self._load() is None else ""
+            except SecurityError as exc:
+                why = exc.why
+            self._complained = stamp if why else False
+            if why:
+                # Keeping what was read before is the safe side: revoked tokens stay revoked.
+                _LOG.error(
+                    "The API tokens in %s changed and cannot be read; the ones read before stay in "
+                    "use. Restore the file from a backup.",
+                    self.path,
+                    extra={"why": why},
+                )
         return self._known[0]
 
-    def _load(self) -> None:
-        stamp = documents.stamp(self.path)
-        body = documents.decode(self.path.read_bytes())
-        try:
-            if body["version"] not in VERSIONS:
-                raise ValueError(f"its version is not {' or '.join(map(str, VERSIONS))}")
-            tokens = {}
-            for entry in body["tokens"]:
-                token = Token(
-                    str(entry["id"]),
-                    str(entry["name"]),
-                    Role(entry["role"]),
-                    base64.b64decode(entry["hash"], validate=True),
-                    float(entry["created"]),
-                    None if entry["expires"] is None else float(entry["expires"]),
-                    None if entry["revoked"] is None else float(entry["revoked"]),
-                    tuple(map(str, entry["resources"])) if "resources" in entry else EVERYTHING,
-                    tuple(
-                        (base64.b64decode(former["hash"], validate=True), float(former["until"]))
-                        for former in entry.get("former", ())
-                    ),
-                )
-                tokens[token.id] = token
-        except (KeyError, TypeError, binascii.Error) as exc:
-            raise ValueError("a field is missing or wrong") from exc
-        self._known, self._complained = (tokens, stamp), False
-
-    def _replace(self, tokens: dict[str, Token]) -> None:
-        horizon = self._now() - _KEEP_DEAD
-        self._save(
-            {
-                id: token
-                for id, token in tokens.items()
-                if max(token.revoked or 0.0, token.expires or 0.0) > horizon
-                or (token.revoked is None and token.expires is None)
-            }
+    def _decode(self, entry: Any) -> Token:
+        entry = {"resources": EVERYTHING, "former": (), **entry}  # older releases wrote neither
+        former = tuple(
+            (base64.b64decode(each["hash"], validate=True), float(each["until"]))
+            for each in entry["former"]
         )
+        return read_record(Token, entry, role=Role(entry["role"]), former=former)
 
-    def _save(self, tokens: dict[str, Token]) -> None:
-        narrowed = any(is_narrowed(token.resources) for token in tokens.values())
-        body = {
-            "version": VERSIONS[1] if narrowed else VERSIONS[0],
-            "tokens": [token.document() for token in tokens.values()],
-        }
-        try:
-            write_durably(self.path, documents.encode(body), mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", self.path, exc) from exc
-        self._known = tokens, documents.stamp(self.path)
+    def _encode(self, tokens: Iterable[Token]) -> dict[str, Any]:
+        entries = []
+        for token in tokens:
+            former = [{"hash": as_base64(hash), "until": until} for hash, until in token.former]
+            entries.append({**token._asdict(), "hash": as_base64(token.hash), "former": former})
+        # A release that knows only version 1 would ignore the resources: it must refuse the file.
+        narrowed = any(is_narrowed(entry["resources"]) for entry in entries)
+        return {"version": 2 if narrowed else 1, "tokens": entries}
 
 
-def _damaged(path: Any, why: str) -> TokenInvalidError:
-    return TokenInvalidError(
-        f"cannot read the API tokens {path}",
-        why=why,
-        remedy="restore the file from a backup, or start the node: it sets the file aside and makes "
-        "a new administrator's token",
-    )
+def as_base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def _existing(tokens: dict[str, T], id: str, verb: str) -> T:
+    if id not in tokens:
+        raise TokenNotFoundError(
+            f"cannot {verb} the token {id[:32]!r}",
+            why="there is no token with this id",
+            remedy="list them with `novacron token list`",
+        )
+    return tokens[id]

@@ -1,4 +1,4 @@
-"""How many denials are recorded one by one, and what is counted past that. Pure: the caller brings the clock.
+"""The budget for denials in the audit log: some are recorded one by one, the rest are counted.
 
 Anybody who reaches a port can be denied as often as the network lets him, and a record is some 500
 bytes and a write to the disk. So each source has a budget for each window, all together have one, and
@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from novacron.address import host_of
+
 WINDOW = 60.0
 """Seconds. A summary comes at most so late, and a source that erred is back to whole records by then."""
 PER_SOURCE = 10
 """Denials of one source recorded in full in a window: a person who mistypes makes fewer."""
 IN_ALL = 60
-"""Of all sources: at 500 bytes each the most an attacker fills is 45 MB a day, however many addresses
+"""Denials of all sources. At 500 bytes each the most an attacker fills is 45 MB a day, however many addresses
 he has."""
 NAMED = 20
 """Sources a summary counts by name; the rest together."""
@@ -42,7 +44,7 @@ class DenialBudget:
         if now - self._started >= WINDOW:
             self._started, self._recorded = now, 0
             self._by_source = {}
-        host = _host(source)
+        host = host_of(source)  # each connection has another port
         used = self._by_source.get(host, 0)
         if used < PER_SOURCE and self._recorded < IN_ALL:
             self._by_source[host] = used + 1
@@ -77,10 +79,3 @@ class DenialBudget:
         if not self.left_out:
             self._first = self._last = now
         self._others += int(summary["denials"])
-
-
-def _host(source: str) -> str:
-    """*source* without the port that a peer's has: each connection has another one."""
-    if source.startswith("["):
-        return source[1:].partition("]")[0]
-    return source.partition(":")[0] if source.count(":") == 1 else source

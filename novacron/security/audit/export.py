@@ -15,21 +15,10 @@ import re
 from typing import Any
 
 from novacron import documents
+from novacron.address import partition_address
 from novacron.record import Record
-from novacron.security.audit.record import parse
+from novacron.security.audit.record import COLUMNS, parse
 
-COLUMNS = (
-    "seq",
-    "time",
-    "action",
-    "actor",
-    "target",
-    "outcome",
-    "source",
-    "details",
-    "prev",
-    "hash",
-)
 FORMATS = ("jsonl", "csv", "cef")
 
 _FORMULA = re.compile(r"'*(?:[\t\r\n]|\s*[=+@-])")
@@ -38,7 +27,7 @@ so exactly one can be taken away again."""
 
 _SEVERITIES = {"denied": 6, "failure": 5}
 _NOTABLE = ("audit.restarted", "audit.head_rebuilt", "audit.repaired", "audit.lost")
-"""What should wake somebody: the log was touched, or has a hole."""
+"""Actions that should wake somebody: the log was touched, or has a hole."""
 
 
 class Selection(Record):
@@ -51,7 +40,7 @@ class Selection(Record):
     """Likewise; records of that instant are out."""
     actor: str = ""
     action: str = ""
-    """What it begins with, as of :attr:`actor`."""
+    """A prefix, like :attr:`actor`."""
     outcome: str = ""
 
     @property
@@ -166,16 +155,14 @@ def _milliseconds(time: Any) -> str:
 
 def _address(source: str) -> dict[str, str]:
     """The fields for where it came from; a peer's address has a port."""
-    host, _, port = source.rpartition(":")
-    for address, rest in ((source, ""), (host.strip("[]"), port)):
-        try:
-            version = ipaddress.ip_address(address).version
-        except ValueError:
-            continue
-        # CEF keeps IPv6 apart, in a custom field.
-        named = {"src": address} if version == 4 else {"c6a2Label": "source", "c6a2": address}
-        return named | ({"spt": rest} if rest.isdecimal() else {})
-    return {"shost": source}
+    host, port = partition_address(source)
+    try:
+        version = ipaddress.ip_address(host).version
+    except ValueError:
+        return {"shost": source}
+    # CEF keeps IPv6 apart, in a custom field.
+    named = {"src": host} if version == 4 else {"c6a2Label": "source", "c6a2": host}
+    return named | ({"spt": port} if port and port.isdecimal() else {})
 
 
 def _escape(text: str, reserved: str) -> str:

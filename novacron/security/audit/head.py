@@ -1,4 +1,4 @@
-"""The anchor of the audit log: sequence number and hash of the last record, in another directory.
+"""The head of the audit log: number and hash of its last record, kept in another directory.
 
 Without it, cutting records off the end would leave a valid chain. The file has two slots, written
 in turn and in place, each with a checksum: a crash spoils at most the one being written, and an
@@ -7,26 +7,25 @@ append costs one fdatasync here instead of the three that replacing the file tak
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
-from typing import Any
 
 from novacron import documents
 from novacron.durable import write_durably
+from novacron.record import Record
+from novacron.security.storage import (
+    read_record,
+)
 
 SLOT_BYTES = 512
 """A disk sector, which is written whole or not at all."""
 
 
-class Anchor:
-    """What the head says."""
-
-    __slots__ = ("generation", "hash", "seq")
-
-    def __init__(self, generation: int, seq: int, hash: str) -> None:
-        self.generation = generation
-        self.seq = seq
-        self.hash = hash
+class HeadSlot(Record):
+    generation: int
+    seq: int
+    hash: str
 
 
 class AuditHead:
@@ -35,7 +34,7 @@ class AuditHead:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def read(self) -> Anchor | None:
+    def read(self) -> HeadSlot | None:
         """The newest slot that holds; None when there is no file.
 
         Raises:
@@ -46,19 +45,17 @@ class AuditHead:
             data = self.path.read_bytes()
         except FileNotFoundError:
             return None
-        found = [
-            anchor
-            for start in (0, SLOT_BYTES)
-            if (anchor := _decode(data[start : start + SLOT_BYTES])) is not None
-        ]
+        found = []
+        for start in (0, SLOT_BYTES):
+            with contextlib.suppress(ValueError):
+                found.append(read_record(HeadSlot, documents.decode(data[start:][:SLOT_BYTES])))
         if not found:
             raise ValueError("both halves of the audit log's head are damaged")
-        return max(found, key=lambda anchor: (anchor.seq, anchor.generation))
+        return max(found, key=lambda slot: (slot.seq, slot.generation))
 
     def write(self, generation: int, seq: int, hash: str) -> None:
         """Raises ``OSError``."""
-        body: dict[str, Any] = {"generation": generation, "seq": seq, "hash": hash}
-        slot = documents.encode(body).ljust(SLOT_BYTES)
+        slot = documents.encode(HeadSlot(generation, seq, hash)._asdict()).ljust(SLOT_BYTES)
         try:
             descriptor = os.open(self.path, os.O_WRONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -69,11 +66,3 @@ class AuditHead:
             os.fdatasync(descriptor)
         finally:
             os.close(descriptor)
-
-
-def _decode(slot: bytes) -> Anchor | None:
-    try:
-        body = documents.decode(slot)
-        return Anchor(int(body["generation"]), int(body["seq"]), str(body["hash"]))
-    except (ValueError, KeyError, TypeError):
-        return None

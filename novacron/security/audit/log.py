@@ -4,8 +4,8 @@
 head in ``secrets/audit.head``. An append returns when its record is on the disk: a caller records
 what it is about to do, then does it. What arrives while a write is under way shares the next one.
 
-The chain finds changes by anybody who cannot write all of it anew. Whoever can (root) is found only
-by comparing with a hash kept elsewhere: ``novacron.cluster.anchoring`` keeps it in the database that nodes
+The chain finds changes by anybody who cannot write all of it anew. A rewrite by root is found only
+by comparing with a hash kept elsewhere: ``novacron.cluster.checkpointer`` keeps it in the database that nodes
 share, and ``novacron audit verify`` prints it.
 """
 
@@ -16,7 +16,6 @@ import logging
 import os
 import time
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from novacron import documents
@@ -35,12 +34,15 @@ from novacron.security.errors import (
     StorageFailedError,
     storage_failure,
 )
-from novacron.security.filelock import held
+from novacron.security.storage import (
+    disk_errors,
+    held,
+)
 
 if TYPE_CHECKING:
     import trio
 
-    from novacron.security.audit.verification import Verification
+    from novacron.config.schema import SecuritySettings
 
 PENDING_LIMIT = 10_000
 """Records that may wait for the disk. At some 70 µs each that is what a disk takes in 0.7 s."""
@@ -92,7 +94,16 @@ class AuditLog:
         self.failure = ""
         """Why the last append failed; empty while the log can be written."""
 
-    # --- Life -----------------------------------------------------------------------------------
+    @classmethod
+    def of(
+        cls,
+        settings: SecuritySettings,
+        directory: DataDirectory,
+        now: Callable[[], float] = time.time,
+    ) -> AuditLog:
+        """The log as configured."""
+        kept = {"keep_files": settings.audit_keep_files, "keep_days": settings.audit_keep_days}
+        return cls(directory, settings.audit_max_bytes, settings.audit_on_failure, now=now, **kept)
 
     def open_blocking(self) -> list[str]:
         """Find the end of the log and repair what a crash left; returns warnings.
@@ -235,19 +246,10 @@ class AuditLog:
         Raises:
           StorageFailedError: the disk refuses.
         """
-        try:
-            with held(self._lock_path):
-                if self._elsewhere():
-                    self._recover()
-                self._prune()
-        except OSError as exc:
-            raise storage_failure("remove old files from", self.directory, exc) from exc
-
-    def verify(self, path: Path | None = None) -> Verification:
-        """Check the log in the directory *path*, by default this node's. Blocks."""
-        from novacron.security.audit.verification import verify
-
-        return verify(path or self.directory, self.head if path is None else None)
+        with disk_errors("remove old files from", self.directory), held(self._lock_path):
+            if self._end_has_moved():
+                self._recover()
+            self._prune()
 
     def status(self) -> dict[str, Any]:
         position = self._position
@@ -298,7 +300,7 @@ class AuditLog:
         """Write *batch* in one go. Sets ``written`` or ``error`` of each, raises nothing."""
         try:
             with held(self._lock_path):
-                if self._elsewhere():
+                if self._end_has_moved():
                     self._recover()
                 entries = [pending.entry for pending in batch]
                 if self._lost:
@@ -324,27 +326,27 @@ class AuditLog:
             pending.written = True
         _RECORDS.inc(by=len(batch))
 
-    def _elsewhere(self) -> bool:
+    def _end_has_moved(self) -> bool:
         """Whether the end of the log is not where this object left it."""
         position = self._position
         if position is None or position.path is None or position.fresh:
             return True
         try:
-            anchor = self.head.read()
+            slot = self.head.read()
             size = os.stat(position.path).st_size
         except (OSError, ValueError):
             return True
         # Compared with the file as it is named now: a descriptor goes on working after the file
         # was removed, and would append to nothing.
         return (
-            anchor is None
-            or (anchor.seq, anchor.hash) != (position.seq, position.hash)
+            slot is None
+            or (slot.seq, slot.hash) != (position.seq, position.hash)
             or size != position.size
         )
 
     def _recover(self) -> list[str]:
         self.close_blocking()
-        position, warnings, events = recover(self._data, self.directory, self.head)
+        position, warnings, events = recover(self._data, self.head)
         self._position = position
         if events:
             self._append([self._event(action, details) for action, details in events])

@@ -24,20 +24,20 @@ _LONGEST_DETAILS = LONGEST_LINE - 1024 - 5 * 12 * _LONGEST_FIELD
 """Bytes. What is left when each character of the five text fields takes the twelve bytes that an
 escaped surrogate pair takes; a lone one takes seven."""
 
-_FIELDS = frozenset(
-    (
-        "action",
-        "actor",
-        "details",
-        "hash",
-        "outcome",
-        "prev",
-        "seq",
-        "source",
-        "target",
-        "time",
-    )
+COLUMNS = (
+    "seq",
+    "time",
+    "action",
+    "actor",
+    "target",
+    "outcome",
+    "source",
+    "details",
+    "prev",
+    "hash",
 )
+"""The fields of a record, in the order of an export."""
+_FIELDS = frozenset(COLUMNS)
 
 
 class AuditRecordError(SecurityError, LocalProtocolError):
@@ -47,7 +47,7 @@ class AuditRecordError(SecurityError, LocalProtocolError):
 
 
 class Entry:
-    """What a caller wants recorded."""
+    """A record that has no place in the chain yet."""
 
     __slots__ = ("fields",)
 

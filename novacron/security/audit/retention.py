@@ -1,4 +1,4 @@
-"""Which files of the audit log are old enough to go, and what is noted so that the rest stays verifiable.
+"""Retention: which files of the audit log are old enough to go, and how the rest stays verifiable.
 
 A record ``audit.pruned`` names each file that goes, with the number and hash of its last record, before
 it goes. What is left then begins with a record whose ``prev`` is one of those hashes: a log whose
@@ -12,9 +12,8 @@ from typing import Any
 
 from novacron import documents
 from novacron.record import Record
-from novacron.security.audit.files import audit_files, first_seq
+from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.record import LONGEST_LINE, parse
-from novacron.security.audit.recovery import tail
 
 ACTION = "audit.pruned"
 RESTARTED = "audit.restarted"
@@ -58,12 +57,9 @@ def find_old(
         if not surplus and keep_seconds <= 0:
             break
         try:
-            lines = tail(path).split(b"\n")[:-1]
-            last = parse(lines[-1]) if lines else None
+            last = last_record(path, tail(path))
         except ValueError as exc:
-            return old, f"the last line of {path.name} is damaged ({exc})"
-        if last is None:
-            return old, f"{path.name} has no complete line near its end"
+            return old, str(exc)
         if not surplus and now - documents.from_text(last["time"]) <= keep_seconds:
             break
         try:

@@ -1,38 +1,39 @@
-"""Reading an audit log back and finding everything that was done to it since."""
+"""Verifying an audit log: its chain, its end against the head, and its checkpoints."""
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import io
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from novacron.security.audit.anchors import AuditAnchor, Comparison
+from novacron.record import Record
+from novacron.security.audit.checkpoints import AuditCheckpoint, Comparison
 from novacron.security.audit.export import is_csv, line_of_row
 from novacron.security.audit.files import audit_files, first_seq
-from novacron.security.audit.head import AuditHead
+from novacron.security.audit.head import AuditHead, HeadSlot
 from novacron.security.audit.record import GENESIS, LONGEST_LINE, parse
 from novacron.security.audit.retention import boundaries
-from novacron.security.errors import storage_failure
-from novacron.security.filelock import held
+from novacron.security.storage import (
+    disk_errors,
+    held,
+)
 
 _ATTEMPTS = 3
 _MOST_PROBLEMS = 100
 """Past so many the log is broken, and more lines help nobody."""
 
 
-class Problem:
-    """One thing that is wrong."""
+class Problem(Record):
+    """One finding."""
 
-    __slots__ = ("file", "line", "seq", "text")
-
-    def __init__(self, file: str, line: int, seq: int | None, text: str) -> None:
-        self.file = file
-        self.line = line
-        """From 1; 0 for the file as a whole."""
-        self.seq = seq
-        self.text = text
+    file: str
+    line: int
+    """From 1; 0 for the file as a whole."""
+    seq: int | None
+    text: str
 
     def __str__(self) -> str:
         place = f"{self.file}:{self.line}" if self.line else self.file
@@ -43,7 +44,7 @@ class Problem:
 
 
 class Verification:
-    """What a verification has found."""
+    """The result of a verification; ``audit verify --json`` prints each attribute."""
 
     def __init__(self) -> None:
         self.files = 0
@@ -54,7 +55,7 @@ class Verification:
         self.pruned_through = 0
         """Number of the last record that was removed because it was old; 0: none was."""
         self.anchors: dict[str, Any] | None = None
-        """What :meth:`Comparison.judge` says; None: it was held against none."""
+        """The summary of :meth:`Comparison.judge`; None without checkpoints."""
         self.problems: list[Problem] = []
 
     @property
@@ -66,17 +67,8 @@ class Verification:
             self.problems.append(Problem(file, line, seq, text))
 
     def document(self) -> dict[str, Any]:
-        return {
-            "ok": self.ok,
-            "files": self.files,
-            "records": self.records,
-            "first_seq": self.first_seq,
-            "last_seq": self.last_seq,
-            "last_hash": self.last_hash,
-            "pruned_through": self.pruned_through,
-            "anchors": self.anchors,
-            "problems": [problem.document() for problem in self.problems],
-        }
+        problems = [problem.document() for problem in self.problems]
+        return {"ok": self.ok, **vars(self), "problems": problems}
 
 
 def verify(
@@ -85,7 +77,7 @@ def verify(
     *,
     after: int = 0,
     filtered: bool = False,
-    anchors: Sequence[AuditAnchor] | None = None,
+    anchors: Sequence[AuditCheckpoint] | None = None,
 ) -> Verification:
     """Check every record in *directory* (or one exported file), its end against *head*, and all of it
     against *anchors*. Blocks, for a second per 50,000 records; appends go on meanwhile.
@@ -95,24 +87,17 @@ def verify(
       after: Start after the record with this number, the last one of an older log whose damage is
         known.
       filtered: Records were left out of the export; those that follow each other are checked.
-      anchors: Of this log's node, and had before this is called; None: hold it against none. That
-        there are none, or none that falls into the log, is a finding: nothing is proven then.
+      anchors: The node's checkpoints, fetched before this call; None to compare with none. If none
+        of them falls into the log, that is a finding: nothing is proven then.
 
     Raises:
       StorageFailedError: a file cannot be read.
     """
-    for _ in range(_ATTEMPTS - 1):
-        try:
-            return _verify(directory, head, after, filtered, anchors)
-        except FileNotFoundError:
-            # The oldest file went meanwhile, because it was old.
-            continue
-        except OSError as exc:
-            raise storage_failure("read", directory, exc) from exc
-    try:
+    with disk_errors("read", directory):
+        for _ in range(_ATTEMPTS - 1):
+            with contextlib.suppress(FileNotFoundError):  # the oldest file was pruned meanwhile
+                return _verify(directory, head, after, filtered, anchors)
         return _verify(directory, head, after, filtered, anchors)
-    except OSError as exc:
-        raise storage_failure("read", directory, exc) from exc
 
 
 def _verify(
@@ -120,18 +105,14 @@ def _verify(
     head: AuditHead | None,
     after: int,
     filtered: bool,
-    anchors: Sequence[AuditAnchor] | None,
+    anchors: Sequence[AuditCheckpoint] | None,
 ) -> Verification:
     result = Verification()
     compared = None if anchors is None else Comparison(anchors, after)
     lock = directory / "lock"
-    if head is not None and lock.exists():
-        # Where everything ends now: what is appended meanwhile is not looked at.
-        with held(lock):
-            anchor, problem = _anchor(head)
-            ends = [(path, path.stat().st_size) for path in _files(directory)]
-    else:
-        anchor, problem = _anchor(head)
+    # Where everything ends now: what is appended meanwhile is not looked at.
+    with held(lock) if head is not None and lock.exists() else contextlib.nullcontext():
+        slot, problem = _read_head(head)
         ends = [(path, path.stat().st_size) for path in _files(directory)]
     if problem:
         result.add("head", 0, None, problem)
@@ -174,7 +155,7 @@ def _verify(
             _check_link(result, path.name, number, record, expected_seq, expected_prev)
             if number == 1 and path != directory and first_seq(path) != seq:
                 result.add(path.name, 1, seq, f"the file is named after another record than {seq}")
-            if anchor is not None and seq == anchor[0] and record["hash"] != anchor[1]:
+            if slot is not None and seq == slot.seq and record["hash"] != slot.hash:
                 result.add(path.name, number, seq, "it is not the record the head was written for")
             if compared is not None:
                 compared.see(seq, record["hash"])
@@ -186,15 +167,14 @@ def _verify(
     if beginning is not None:
         _judge_beginning(result, ends[0][0], beginning, noted)
     last = result.last_seq if result.last_seq is not None else after
-    if anchor is not None and last < anchor[0]:
+    if slot is not None and last < slot.seq:
         result.add(
-            "head", 0, anchor[0], f"the records {last + 1} to {anchor[0]} are missing at the end"
+            "head", 0, slot.seq, f"the records {last + 1} to {slot.seq} are missing at the end"
         )
     if compared is not None:
         result.anchors, misfits = compared.judge(result.first_seq, last, filtered=filtered)
-        for anchored, text in misfits:
-            place = f"anchor of record {anchored.seq}" if anchored.seq else "anchors"
-            result.add(place, 0, anchored.seq or None, text)
+        for seq, text in misfits:
+            result.add(f"anchor of record {seq}" if seq else "anchors", 0, seq or None, text)
     return result
 
 
@@ -231,7 +211,7 @@ def _check_link(
         result.add(file, number, seq, "it does not follow from the record before it")
 
 
-def _anchor(head: AuditHead | None) -> tuple[tuple[int, str] | None, str]:
+def _read_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
     if head is None:
         return None, ""
     try:
@@ -240,7 +220,7 @@ def _anchor(head: AuditHead | None) -> tuple[tuple[int, str] | None, str]:
         return None, str(exc)
     if found is None:
         return None, f"{head.path} is missing: whether records are missing at the end is unknown"
-    return (found.seq, found.hash), ""
+    return found, ""
 
 
 def _lines(path: Path, end: int) -> Iterator[tuple[int, bytes, bool]]:

@@ -23,12 +23,14 @@ from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.security.errors import KeyringError
 from novacron.security.keys.keyring_file import DataKey
-from novacron.security.keys.pkcs11_options import ModuleOptions
+from novacron.security.keys.master import ModuleOptions
 from novacron.security.keys.ring_key import RingKey
-from novacron.security.keys.stored_keyring import StoredKeyring, View
+from novacron.security.keys.stored_keyring import StoredKeyring
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    from novacron.config.schema import SecuritySettings
 
 _CIPHERTEXT = 1
 _HEADER = 9
@@ -65,7 +67,20 @@ class Keyring(StoredKeyring):
         self._rotation = rotation_days * _DAY
         self._now = now
 
-    # --- Life -----------------------------------------------------------------------------------
+    @classmethod
+    def of(
+        cls,
+        settings: SecuritySettings,
+        directory: DataDirectory,
+        *,
+        insist: bool = False,
+        now: Callable[[], float] = time.time,
+    ) -> Keyring:
+        """The keyring as configured, not open yet. *insist*: see :class:`ModuleOptions`."""
+        options = ModuleOptions.of(settings, directory, insist)
+        return cls(
+            directory, settings.master_key, settings.key_rotation_days, options=options, now=now
+        )
 
     def open(self, *, create: bool = True) -> bool:
         """Read the keyring; with *create*, make what the first boot has to make. Blocks.
@@ -171,7 +186,7 @@ class Keyring(StoredKeyring):
         header, nonce = ciphertext[:_HEADER], ciphertext[_HEADER : _HEADER + _NONCE]
         id = header[1:].hex()
         with self._mutex:
-            if id not in self._keys or not self._keys:
+            if id not in self._keys:
                 self._refresh()
             key = self._keys.get(id)
             if key is None:
@@ -208,10 +223,7 @@ class Keyring(StoredKeyring):
 
     def due(self) -> bool:
         """Whether the active key is older than it may be, or has sealed all it may."""
-        return self._due(self._view)
-
-    def _due(self, view: View) -> bool:
-        key = view.active
+        key = self._view.active
         if key is None:
             return False
         old = self._now() - key.created >= self._rotation
@@ -231,7 +243,7 @@ class Keyring(StoredKeyring):
             return self.rotate() if self.due() else None
 
     def status(self) -> dict[str, Any]:
-        """What an operator may know: no key material. Waits for nobody, so the event loop may ask
+        """The keys' ids and ages, without key material. Waits for nobody, so the event loop may ask
         while a thread waits for a module."""
         view = self._view
         return {
@@ -239,7 +251,7 @@ class Keyring(StoredKeyring):
             "master_key": self._source.reference,
             "opened_by": list(view.opened_by) or [self._source.reference],
             "active": "" if view.active is None else view.active.id,
-            "rotation_due": self._due(view),
+            "rotation_due": self.due(),
             "keys": [
                 {
                     "id": key.id,

@@ -11,9 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron import documents
-from novacron.security.errors import KeyringError, storage_failure
+from novacron.security.errors import KeyringError
 from novacron.security.keys.master import Slot
 from novacron.security.keys.ring_key import RingKey
+from novacron.security.storage import (
+    disk_errors,
+)
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -58,7 +61,7 @@ class DataKey:
 
 
 class KeyringContent:
-    """What a keyring's file says; nothing of it may be believed before :meth:`authentic`."""
+    """The parsed file. None of it may be trusted before :meth:`authentic`."""
 
     __slots__ = ("active", "check", "keys", "mac", "signed", "slots")
 
@@ -70,7 +73,7 @@ class KeyringContent:
         self.signed = documents.canonical(body)
         self.active = str(body["active"])
         self.check = str(body["check"]) if version == 1 else ""
-        """Of version 1 alone: which master key it is under."""
+        """Version 1 only: identifies the master key."""
         self.slots: list[Slot] = [dict(slot) for slot in body["slots"]] if version != 1 else []
         if version != 1 and not 1 <= len(self.slots) <= _MOST_SLOTS:
             raise ValueError("it has no slot of a master key, or too many")
@@ -99,10 +102,10 @@ def read(path: Path) -> KeyringContent:
       KeyringError: it is damaged; it was left as it is.
       StorageFailedError: the disk refuses.
     """
+    with disk_errors("read", path):
+        data = path.read_bytes()
     try:
-        return KeyringContent(documents.decode(path.read_bytes()))
-    except OSError as exc:
-        raise storage_failure("read", path, exc) from exc
+        return KeyringContent(documents.decode(data))
     except (ValueError, TypeError, KeyError) as exc:
         why = str(exc) if isinstance(exc, ValueError) else "a field is missing or wrong"
         raise KeyringError(

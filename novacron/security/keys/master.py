@@ -1,6 +1,6 @@
-"""Master keys: what seals the ring key, in memory of this process or inside a hardware module.
+"""Master keys, held in memory or inside a hardware module. A master key seals the ring key.
 
-What a master key makes is a *slot*: a JSON object that only this key gets the ring key out of. A
+The result is a *slot*: a JSON object that only this key gets the ring key out of. A
 keyring has a slot for each master key that opens it; usually one, and two while the master key is
 being replaced.
 """
@@ -12,17 +12,39 @@ import hmac
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
+from novacron.record import Record
 from novacron.security.keys.ring_key import RING_KEY_BYTES, RingKey, derive
 
 if TYPE_CHECKING:
+    from novacron.config.schema import SecuritySettings
+    from novacron.data_directory import DataDirectory
     from novacron.security.keys.pkcs11 import KeyModule
 
 Slot = Mapping[str, Any]
 
 _CONTEXT = "novacron ring key v2"
 _NONCE = 16
+
+
+class ModuleOptions(Record):
+    """How to reach hardware modules: the settings ``security.pkcs11_*``."""
+
+    module: str | None = None
+    pin: str | None = None
+    """A reference to the PIN, not the PIN."""
+    timeout: float = 10.0
+    refusals: Path | None = None
+    """The file that remembers which token has refused the PIN."""
+    insist: bool = False
+    """Try a PIN that was refused before: a person is asking."""
+
+    @classmethod
+    def of(cls, settings: SecuritySettings, directory: DataDirectory, insist: bool = False) -> Self:
+        given = settings.pkcs11_module, settings.pkcs11_pin, settings.pkcs11_timeout
+        return cls(*given, directory.secrets / "pin-refused.json", insist)
 
 
 class MasterKey(ABC):
@@ -50,7 +72,7 @@ class MasterKey(ABC):
         changed since. Raises like :meth:`seal`."""
 
     def legacy(self) -> RingKey | None:
-        """What files of version 1 are under, if this kind of key was there then."""
+        """The ring key of a keyring of version 1, which only local keys can have."""
         return None
 
 

@@ -25,18 +25,17 @@ from pathlib import Path
 from typing import Any
 
 from novacron import documents
-from novacron.durable import remove_durably, write_durably
+from novacron.durable import remove_durably
 from novacron.log.redaction import mask
-from novacron.security.errors import (
-    KeyModuleAwayError,
-    KeyModuleError,
-    SecretReferenceError,
-    storage_failure,
-)
+from novacron.security.errors import SecretReferenceError
+from novacron.security.keys.master import ModuleOptions
 from novacron.security.keys.pkcs11_failures import failure, worth_repeating
-from novacron.security.keys.pkcs11_options import ModuleOptions
 from novacron.security.keys.pkcs11_uri import KeyUri
 from novacron.security.keys.references import environment_of_children, read_secret
+from novacron.security.storage import (
+    disk_errors,
+    write_document,
+)
 
 _PROGRAM = Path(__file__).with_name("pkcs11_process.py")
 _GRACE = 1.0
@@ -109,13 +108,7 @@ class KeyModule:
         options, uri = self._options, self.uri
         module = uri.module_path or options.module
         if not module:
-            raise KeyModuleError(
-                f"cannot use the key {uri}",
-                why="the module it is in is not configured",
-                remedy="set security.pkcs11_module to the vendor's shared library, such as "
-                "/usr/lib/softhsm/libsofthsm2.so",
-                key="security.pkcs11_module",
-            )
+            raise failure({"failed": "unconfigured"}, "", str(uri))
         pin = self._pin()
         request = {
             "module": module,
@@ -152,7 +145,6 @@ class KeyModule:
         raise failure(answer, module, str(uri))
 
     def _run(self, request: Mapping[str, Any]) -> dict[str, Any]:
-        module = request["module"]
         try:
             # In a session of its own: an interrupt of the terminal is the node's to handle.
             process = subprocess.Popen(
@@ -164,41 +156,22 @@ class KeyModule:
                 start_new_session=True,
             )
         except OSError as exc:
-            raise KeyModuleAwayError(
-                f"cannot start a process for the PKCS#11 module {module}",
-                why=exc.strerror or type(exc).__name__,
-                remedy="free memory or processes of this user",
-                key="security.pkcs11_module",
-            ) from exc
+            return {"failed": "no-process", "detail": exc.strerror or type(exc).__name__}
         try:
             output, errors = process.communicate(
                 json.dumps(request).encode(), timeout=self._options.timeout
             )
         except subprocess.TimeoutExpired:
             _end(process)
-            raise KeyModuleAwayError(
-                f"cannot use the PKCS#11 module {module}",
-                why=f"it did not answer within {self._options.timeout:g} s; its process was ended",
-                remedy="look at its device or server and the network to it; see the runbook "
-                "hsm-away",
-                key="security.pkcs11_timeout",
-            ) from None
+            return {"failed": "timeout", "detail": f"{self._options.timeout:g}"}
         except BaseException:
             _end(process)
             raise
         try:
-            answer = json.loads(output)
+            return dict(json.loads(output))
         except ValueError:
             said = mask(errors.decode("utf-8", "replace").strip().rpartition("\n")[2])
-            raise KeyModuleAwayError(
-                f"cannot use the PKCS#11 module {module}",
-                why=f"its process ended with status {process.returncode} and no answer "
-                f"({said or 'it said nothing'})",
-                remedy="see the vendor's log, and whether this version of the module is known to "
-                "crash; the node itself is not affected",
-                key="security.pkcs11_module",
-            ) from None
-        return dict(answer)
+            return {"failed": "crash", "status": process.returncode, "detail": said}
 
     # --- The PIN --------------------------------------------------------------------------------
 
@@ -256,26 +229,19 @@ class KeyModule:
         if path is None or not path.exists():
             return
         noted = self._noted()
-        if noted and serial not in noted:
-            return
-        noted.pop(serial, None)
-        if noted:
+        refused = noted.pop(serial, None)
+        if not noted:
+            with disk_errors("remove", path):
+                remove_durably(path)
+        elif refused:
             self._write_noted(path, noted)
-            return
-        try:
-            remove_durably(path)
-        except OSError as exc:
-            raise storage_failure("remove", path, exc) from exc
 
     def _write_noted(self, path: Path, noted: Mapping[str, tuple[bytes, bytes]]) -> None:
         body = {
             serial: {"salt": salt.hex(), "digest": digest.hex()}
             for serial, (salt, digest) in noted.items()
         }
-        try:
-            write_durably(path, documents.encode({"refused": body}), mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", path, exc) from exc
+        write_document(path, {"refused": body})
 
 
 def _stretched(pin: str, salt: bytes) -> bytes:

@@ -15,7 +15,6 @@ from novacron.record import Record
 from novacron.security.errors import SecretReferenceError
 
 SCHEME = "pkcs11:"
-_KEY = "security.master_key"
 _TEXT = ("token", "manufacturer", "serial", "model", "object")
 _PATH = (*_TEXT, "slot-id", "id", "type")
 _QUERY = ("module-path", "pin-source")
@@ -30,7 +29,7 @@ _LONGEST = 2048
 
 
 class KeyUri(Record):
-    """What a reference says; None for what it leaves open."""
+    """The attributes of a reference; None for those that it leaves out."""
 
     token: str | None = None
     manufacturer: str | None = None
@@ -56,15 +55,15 @@ class KeyUri(Record):
         return SCHEME + ";".join(parts)
 
 
-def parse(reference: str, *, key: str = _KEY) -> KeyUri:
-    """What the ``pkcs11:`` reference *reference* says.
+def parse(reference: str) -> KeyUri:
+    """Take a ``pkcs11:`` reference apart.
 
     Raises:
       SecretReferenceError: it is no such URI, leaves open which key is meant, or holds a PIN. The
         message names attributes and never their values.
     """
     if not reference.startswith(SCHEME) or len(reference) > _LONGEST:
-        _refuse("it does not begin with pkcs11:, or is too long", key)
+        _refuse("it does not begin with pkcs11:, or is too long")
     path, _, query = reference[len(SCHEME) :].partition("?")
     found: dict[str, bytes] = {}
     for text, separator, known, plain in (
@@ -72,46 +71,43 @@ def parse(reference: str, *, key: str = _KEY) -> KeyUri:
         (query, "&", _QUERY, _PLAIN_QUERY),
     ):
         for part in text.split(separator) if text else ():
-            name, value = _attribute(part, known, plain, key)
+            name, value = _attribute(part, known, plain)
             if name in found:
-                _refuse(f"{name} is there twice", key)
+                _refuse(f"{name} is there twice")
             found[name] = value
-    texts = {name: _decoded(name, found[name], key) for name in found if name != "id"}
+    texts = {name: _decoded(name, found[name]) for name in found if name != "id"}
     if texts.get("type", "secret-key") != "secret-key":
-        _refuse("its type is not secret-key, and a master key is one", key)
+        _refuse("its type is not secret-key, and a master key is one")
     if not texts.get("object") and not found.get("id"):
-        _refuse("it names no key", key, "add object=LABEL, or id=%01%02 with the bytes of its id")
+        _refuse("it names no key", "add object=LABEL, or id=%01%02 with the bytes of its id")
     return KeyUri(
         **{name: texts.get(name) for name in _TEXT},
-        slot_id=_slot(texts.get("slot-id"), key),
+        slot_id=_slot(texts.get("slot-id")),
         id=found.get("id"),
         module_path=texts.get("module-path"),
         pin_source=_pin_source(texts.get("pin-source")),
     )
 
 
-def _attribute(
-    part: str, known: tuple[str, ...], plain: re.Pattern[str], key: str
-) -> tuple[str, bytes]:
+def _attribute(part: str, known: tuple[str, ...], plain: re.Pattern[str]) -> tuple[str, bytes]:
     matched = _ATTRIBUTE.fullmatch(part)
     if matched is None:
-        _refuse("a part of it is not of the form name=value", key)
+        _refuse("a part of it is not of the form name=value")
     name, value = matched.groups()
     if name == "pin-value":
         _refuse(
             "it holds a PIN, and the configuration is no place for secrets",
-            key,
             "put the PIN into a file with mode 0600 and name that with security.pkcs11_pin; change "
             "the PIN if others may have read it",
         )
     if name not in known:
         # A name that is not ours might be the beginning of a secret pasted here.
         shown = name if name in _PATH + _QUERY or name in _FOREIGN else "one of its attributes"
-        _refuse(f"{shown} is not understood here", key)
+        _refuse(f"{shown} is not understood here")
     if plain.fullmatch(value) is None:
-        _refuse(f"the value of {name} holds a character that has to be written as %XX", key)
+        _refuse(f"the value of {name} holds a character that has to be written as %XX")
     if not value:
-        _refuse(f"{name} has no value", key)
+        _refuse(f"{name} has no value")
     raw = value.encode("ascii")
     return name, _ESCAPE.sub(lambda match: bytes((int(match[1], 16),)), raw)
 
@@ -126,21 +122,21 @@ _FOREIGN = (
 )
 
 
-def _decoded(name: str, value: bytes, key: str) -> str:
+def _decoded(name: str, value: bytes) -> str:
     try:
         text = value.decode("utf-8")
     except UnicodeDecodeError:
         text = "\0"
     if "\0" in text:
-        _refuse(f"the value of {name} is not UTF-8 text", key)
+        _refuse(f"the value of {name} is not UTF-8 text")
     return text
 
 
-def _slot(text: str | None, key: str) -> int | None:
+def _slot(text: str | None) -> int | None:
     if text is None:
         return None
     if not re.fullmatch(r"[0-9]{1,20}", text) or int(text) > _LARGEST_SLOT:
-        _refuse("slot-id is not a number", key)
+        _refuse("slot-id is not a number")
     return int(text)
 
 
@@ -149,11 +145,11 @@ def _pin_source(text: str | None) -> str | None:
     return f"file:{text}" if text is not None and text.startswith("/") else text
 
 
-def _refuse(why: str, key: str, remedy: str = "") -> NoReturn:
+def _refuse(why: str, remedy: str = "") -> NoReturn:
     raise SecretReferenceError(
         "cannot use a pkcs11: reference",
         why=why,
         remedy=remedy
         or "write pkcs11:token=TOKEN;object=LABEL; see the guide security, hardware modules",
-        key=key,
+        key="security.master_key",
     )

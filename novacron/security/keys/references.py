@@ -7,7 +7,6 @@ A configuration names where a secret lies and never holds it. Sources: systemd.e
 from __future__ import annotations
 
 import base64
-import binascii
 import os
 import stat
 import threading
@@ -28,7 +27,7 @@ _variables: set[str] = set()
 
 
 def environment_of_children(environ: Mapping[str, str] | None = None) -> dict[str, str]:
-    """What another program is started with: *environ*, by default this process's, without the
+    """The environment for a child process: *environ*, by default this process's, without the
     variables that secrets were read from. They are nobody else's, and would be in that program's
     crash reports as well."""
     whole = os.environ if environ is None else environ
@@ -43,16 +42,15 @@ def register(value: str | bytes) -> None:
 
 
 MOST_TOKENS = 100
-"""Tokens whose every form is masked, the latest ones: each has four, that every line of the log is looked
-through for. As they are written they are masked by how they begin, all of them and for ever."""
+"""The latest tokens are masked in all four encodings, which costs a search in every line of the log.
+In plain text every token is masked by its prefix, for ever."""
 
 _tokens: OrderedDict[str, None] = OrderedDict()
 _tokens_lock = threading.Lock()
 
 
 def register_token(secret: str) -> None:
-    """Have every log record mask the token *secret*, of any kind; of those that were registered, and may
-    have been rotated or revoked since, the oldest is left to what masks all of them."""
+    """Have every log record mask the token *secret*; see :data:`MOST_TOKENS`."""
     from novacron.log.redaction import forget_secret, register_secret
 
     with _tokens_lock:
@@ -65,46 +63,13 @@ def register_token(secret: str) -> None:
             forget_secret(_tokens.popitem(last=False)[0])
 
 
-class SecretSource:
-    """A secret that may be replaced while the node runs: whoever connects with it reads it anew.
-
-    Nothing is kept here. What was read before is masked in the log as well, since a server may still
-    take it.
-    """
-
-    __slots__ = ("_environ", "_key", "reference")
-
-    def __init__(
-        self, reference: str, *, key: str, environ: Mapping[str, str] | None = None
-    ) -> None:
-        """
-        Args:
-          key: The configuration key that holds the reference, for messages.
-        """
-        self.reference = reference
-        self._key = key
-        self._environ = environ
-
-    def __repr__(self) -> str:
-        return f"SecretSource({self._key})"
-
-    def read(self) -> bytes:
-        """The secret as it is now, without the white space around it. Blocks on the disk: call it
-        in a worker thread.
-
-        Raises:
-          SecretReferenceError: there is none, or others could have read it.
-        """
-        return read_secret(self.reference, key=self._key, environ=self._environ).strip()
-
-
 def read_secret(
     reference: str,
     *,
     key: str,
     environ: Mapping[str, str] | None = None,
 ) -> bytes:
-    """What *reference* leads to, registered as a secret. Blocks on the disk.
+    """The secret that *reference* leads to; the log masks it from now on. Blocks on the disk.
 
     Args:
       key: The configuration key that holds the reference, for messages.
@@ -189,61 +154,39 @@ def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
     Not *private* is for systemd's credentials: the directory protects them, and those passed to a
     service with a user of its own carry an ACL that shows as mode 0440.
     """
+
+    def refusal(verb: str, why: str, remedy: str) -> SecretReferenceError:
+        return SecretReferenceError(
+            f"{verb} the secret file {path}", why=why, remedy=remedy, key=key
+        )
+
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError as exc:
-        raise SecretReferenceError(
-            f"cannot read the secret file {path}",
-            why="there is no such file",
-            remedy="restore it, or correct the reference",
-            key=key,
-        ) from exc
+        remedy = "restore it, or correct the reference"
+        raise refusal("cannot read", "there is no such file", remedy) from exc
     except OSError as exc:
-        raise SecretReferenceError(
-            f"cannot read the secret file {path}",
-            why=exc.strerror or type(exc).__name__,
-            remedy="make it readable for the user the node runs as, and for nobody else",
-            key=key,
-        ) from exc
+        remedy = "make it readable for the user the node runs as, and for nobody else"
+        raise refusal("cannot read", exc.strerror or type(exc).__name__, remedy) from exc
     try:
         # Looked at through the descriptor: the file that is checked is the file that is read.
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode):
-            raise SecretReferenceError(
-                f"cannot read the secret file {path}",
-                why="it is not a regular file",
-                remedy="refer to a file",
-                key=key,
-            )
+            raise refusal("cannot read", "it is not a regular file", "refer to a file")
         if private and found.st_mode & 0o077:
-            raise SecretReferenceError(
-                f"refusing the secret file {path}",
-                why=f"its mode {stat.S_IMODE(found.st_mode):04o} lets other users at it",
-                remedy=f"run `chmod 600 {path}`, and replace the secret if others may have read it",
-                key=key,
-            )
+            why = f"its mode {stat.S_IMODE(found.st_mode):04o} lets other users at it"
+            remedy = f"run `chmod 600 {path}`, and replace the secret if others may have read it"
+            raise refusal("refusing", why, remedy)
         if private and found.st_uid not in (os.geteuid(), 0):
-            raise SecretReferenceError(
-                f"refusing the secret file {path}",
-                why=f"it belongs to user {found.st_uid}, who can change it",
-                remedy=f"run `chown {os.geteuid()} {path}`",
-                key=key,
-            )
+            why = f"it belongs to user {found.st_uid}, who can change it"
+            raise refusal("refusing", why, f"run `chown {os.geteuid()} {path}`")
         if found.st_size > _LARGEST_SECRET:
-            raise SecretReferenceError(
-                f"cannot use the secret file {path}",
-                why=f"it is larger than {_LARGEST_SECRET} bytes",
-                remedy="refer to the file that holds the secret",
-                key=key,
-            )
+            why = f"it is larger than {_LARGEST_SECRET} bytes"
+            raise refusal("cannot use", why, "refer to the file that holds the secret")
         return os.read(descriptor, _LARGEST_SECRET)
     except OSError as exc:
-        raise SecretReferenceError(
-            f"cannot read the secret file {path}",
-            why=exc.strerror or type(exc).__name__,
-            remedy="look at the kernel log for disk errors",
-            key=key,
-        ) from exc
+        remedy = "look at the kernel log for disk errors"
+        raise refusal("cannot read", exc.strerror or type(exc).__name__, remedy) from exc
     finally:
         os.close(descriptor)
 
@@ -254,25 +197,18 @@ def decode_master_key(text: bytes, where: str) -> bytes:
     Raises:
       SecretReferenceError: it is not base64, or not 32 bytes.
     """
-    # In this order: a new key on a node that has run before opens nothing.
-    remedy = (
-        "put back the key that was there; only for a node that has never booted, make one with "
-        "`head -c 32 /dev/urandom | base64`"
-    )
     try:
         key = base64.b64decode(text.strip(), validate=True)
-    except (binascii.Error, ValueError):
-        raise SecretReferenceError(
-            f"cannot use the master key from {where}",
-            why="it is not base64",
-            remedy=remedy,
-            key="security.master_key",
-        ) from None
-    if len(key) != MASTER_KEY_BYTES:
-        raise SecretReferenceError(
-            f"cannot use the master key from {where}",
-            why=f"it has {len(key)} bytes instead of {MASTER_KEY_BYTES}",
-            remedy=remedy,
-            key="security.master_key",
-        )
-    return key
+        if len(key) == MASTER_KEY_BYTES:
+            return key
+        why = f"it has {len(key)} bytes instead of {MASTER_KEY_BYTES}"
+    except ValueError:
+        why = "it is not base64"
+    raise SecretReferenceError(
+        f"cannot use the master key from {where}",
+        why=why,
+        # In this order: a new key on a node that has run before opens nothing.
+        remedy="put back the key that was there; only for a node that has never booted, make one "
+        "with `head -c 32 /dev/urandom | base64`",
+        key="security.master_key",
+    )

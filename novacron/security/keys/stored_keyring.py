@@ -14,23 +14,25 @@ from collections.abc import Iterator, Mapping
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_durably
+from novacron.durable import remove_durably
 from novacron.errors import NovaCronError
 from novacron.record import Record
-from novacron.security.errors import KeyringError, storage_failure
-from novacron.security.filelock import held
+from novacron.security.errors import KeyringError
 from novacron.security.keys import keyring_file
 from novacron.security.keys.keyring_file import DataKey, KeyringContent
-from novacron.security.keys.master import MasterKey, Slot
+from novacron.security.keys.master import MasterKey, ModuleOptions, Slot
 from novacron.security.keys.master_source import MasterKeySource
-from novacron.security.keys.pkcs11_options import ModuleOptions
 from novacron.security.keys.ring_key import RingKey
+from novacron.security.storage import (
+    held,
+    write_file,
+)
 
 _LOG = logging.getLogger("novacron.security")
 
 
 class View(Record):
-    """What may be told of a keyring, as it was after its latest change."""
+    """A snapshot of the keyring after its latest change, which can be read without the lock."""
 
     keys: tuple[DataKey, ...] = ()
     active: DataKey | None = None
@@ -64,7 +66,7 @@ class StoredKeyring:
         """Messages that are reserved for the active key and not used."""
         self._stamp: documents.Stamp | None = None
         self._complained: documents.Stamp | None = None
-        """Of the file that could not be used."""
+        """The stamp of a file that could not be used, so that it is logged once."""
         self._view = View()
 
     def __repr__(self) -> str:
@@ -112,7 +114,7 @@ class StoredKeyring:
             if found is None:
                 raise self._wrong_master(source)
             if replacement is None:
-                new = source.create_next()
+                new = source.create(next=True)
             else:
                 target = self._source_of(replacement)
                 new = target.create() if target.missing() else target.read()
@@ -170,7 +172,7 @@ class StoredKeyring:
             if self._made_under(following):
                 source.adopt_next()
             else:
-                source.drop_next()
+                remove_durably(source.next_path)
         if self._slots:
             return False
         self._renew_ring(source.read())
@@ -190,21 +192,15 @@ class StoredKeyring:
         """
         with self._exclusive():
             self._refresh()
-            before = self._options, self._source
-            self._options = options
-            try:
-                source = self._source_of(reference)
-                if source.read().unseal(self._slots) is None:
-                    raise KeyringError(
-                        "cannot go over to another master key",
-                        why=f"{source.reference} is none that opens the keyring",
-                        remedy="run `novacron keys rotate --master --to REFERENCE` first",
-                        key="security.master_key",
-                    )
-            except BaseException:
-                self._options, self._source = before
-                raise
-            self._source = source
+            source = MasterKeySource(self._directory, reference, self._environ, options)
+            if source.read().unseal(self._slots) is None:
+                raise KeyringError(
+                    "cannot go over to another master key",
+                    why=f"{source.reference} is none that opens the keyring",
+                    remedy="run `novacron keys rotate --master --to REFERENCE` first",
+                    key="security.master_key",
+                )
+            self._options, self._source = options, source
         self.settle()
 
     def _renew_ring(self, master: MasterKey) -> None:
@@ -268,13 +264,10 @@ class StoredKeyring:
             raise
 
     def _write(self) -> None:
-        try:
-            data = keyring_file.encoded(self._opened(), self._slots, self._active, self._keys)
-            write_durably(self.path, data, mode=0o600)
-        except OSError as exc:
-            # Memory is ahead of the file now; the next use reads the file again.
-            self._stamp = None
-            raise storage_failure("write", self.path, exc) from exc
+        # If the write fails memory is ahead of the file; without a stamp the next use reads it again.
+        self._stamp = None
+        data = keyring_file.encoded(self._opened(), self._slots, self._active, self._keys)
+        write_file(self.path, data)
         self._stamp = documents.stamp(self.path)
         self._publish()
 
@@ -285,7 +278,7 @@ class StoredKeyring:
             self._load()
 
     def _look(self) -> None:
-        """The same for who only uses the keys: if what has changed cannot be used, the keys of
+        """Like :meth:`_refresh`, before encrypting: if what has changed cannot be used, the keys of
         before stay in use, and data sealed with them open later as well. Changing the file is what
         :meth:`_refresh` has to allow first."""
         self._opened()

@@ -1,4 +1,4 @@
-"""TLS contexts with this node's certificate, and whom a peer's certificate makes it.
+"""This node's TLS contexts, and the check of a peer's certificate (:meth:`Certificates.identify`).
 
 A context lives as long as the node: a renewed certificate is loaded into it, so that every new
 handshake uses it and nobody who holds the context has to know. One with a key of another type comes in new
@@ -9,17 +9,18 @@ the checks of dates.
 
 from __future__ import annotations
 
+import contextlib
 import ssl
 import threading
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.observe import Counter, Gauge
+from novacron.record import Record
 from novacron.security.errors import CertificateError, PeerRejectedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.material import Material, MaterialSource
@@ -44,49 +45,20 @@ _MOST_PRESENTED = 4
 """Certificates of a peer's chain that are looked at; a handover is the second."""
 
 
-class PeerIdentity:
-    """Whom a certificate names."""
+class PeerIdentity(Record):
+    """The node that a checked certificate names."""
 
-    __slots__ = ("authority", "node_id", "not_after", "serial")
-
-    def __init__(self, node_id: str, serial: str, not_after: float, authority: str = "") -> None:
-        self.node_id = node_id
-        self.serial = serial
-        """Hexadecimal."""
-        self.not_after = not_after
-        """Seconds since the epoch."""
-        self.authority = authority
-        """Hash of the key that has issued the certificate."""
-
-    def __repr__(self) -> str:
-        return f"PeerIdentity({self.node_id}, serial {self.serial})"
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, PeerIdentity):
-            return NotImplemented
-        return (self.node_id, self.serial, self.not_after) == (
-            other.node_id,
-            other.serial,
-            other.not_after,
-        )
-
-    def __hash__(self) -> int:
-        return hash((self.node_id, self.serial))
-
-
-class ApiFiles:
-    """Paths for a TLS library that takes files."""
-
-    __slots__ = ("authority", "certificate", "private_key")
-
-    def __init__(self, certificate: Path, private_key: Path, authority: Path) -> None:
-        self.certificate = certificate
-        self.private_key = private_key
-        self.authority = authority
+    node_id: str
+    serial: str
+    """Hexadecimal."""
+    not_after: float
+    """Seconds since the epoch."""
+    authority: str
+    """Hash of the key that has issued the certificate."""
 
 
 class Certificates:
-    """This node's certificates. :meth:`open` and :meth:`renew` block; the rest does not."""
+    """This node's certificates. :meth:`open` and :meth:`examine` block; the rest does not."""
 
     def __init__(
         self,
@@ -108,9 +80,6 @@ class Certificates:
         self._roots: tuple[list[x509.Certificate], list[x509.Certificate]] | None = None
         self._mutex = threading.Lock()
         self.revocations = Revocations(directory)
-
-    def __repr__(self) -> str:
-        return f"Certificates({self._material!r})"
 
     def open(self, node_id: str) -> list[str]:
         """Check what is there, issue what is missing; returns warnings for the operator.
@@ -152,7 +121,7 @@ class Certificates:
     def _kept_source(self, node_id: str) -> MaterialSource:
         if (self._directory.pki / "joining.json").exists():
             # A join that was cut short after it was granted is finished here.
-            from novacron.security.pki.joining import finish
+            from novacron.security.pki.join_journal import finish
 
             finish(self._directory)
         if (self._directory.pki / "joined.json").exists():
@@ -238,11 +207,11 @@ class Certificates:
     @property
     def holds_authority(self) -> bool:
         """Whether this node holds the key of the authority it trusts, and may issue to others."""
-        return self._source is not None and self._source.own
+        return self._source is not None and self._source.kind == "own"
 
     @property
     def joined(self) -> JoinedMaterial | None:
-        """What renews this node's certificate, where it has joined another node's authority."""
+        """The source of this node's certificate, if it has joined another node's authority."""
         source = self._source
         if source is None or source.kind != "joined":
             return None
@@ -254,26 +223,24 @@ class Certificates:
         return self.material.authorities
 
     def issuer(self) -> str:
-        """The same of what has issued this node's certificate."""
+        """The hash of the key that has issued this node's certificate."""
         return self.material.issuer
 
     def cluster_hashes(self) -> tuple[str, ...]:
-        """What names the cluster: the hash of its first authority's key, whatever has become of that
+        """The names of the cluster: the hash of its first authority's key, whatever has become of that
         authority; then of all others it has now or had once. Imports nothing."""
-        document = self.material.document
-        if document is None:
+        bundle = self.material.bundle
+        if bundle is None:
             return self.material.authorities
-        return tuple(
-            dict.fromkeys((document.cluster, *self.material.authorities, *document.former))
-        )
+        return tuple(dict.fromkeys((bundle.cluster, *self.material.authorities, *bundle.former)))
 
     def replaced(self, authority: str) -> bool:
         """Whether the authority with that key's hash is one the cluster had once, and trusts no
         more. Imports nothing."""
-        document = self.material.document
+        bundle = self.material.bundle
         return (
-            document is not None
-            and authority in document.former
+            bundle is not None
+            and authority in bundle.former
             and authority not in self.material.authorities
         )
 
@@ -300,13 +267,8 @@ class Certificates:
         """For the REST listener: TLS 1.2 or 1.3, a client's certificate optional."""
         return self._context("api")
 
-    def api_files(self) -> ApiFiles:
-        """The same as files. A renewed certificate is in the same place."""
-        material = self.material
-        return ApiFiles(material.certificate, material.private_key, material.authority)
-
     def identify(self, der: bytes, presented: Sequence[bytes] = ()) -> PeerIdentity:
-        """Whom the certificate *der* names, after checking it once more.
+        """The node that the certificate *der* names, after checking it once more.
 
         TLS has checked chain and dates when the session began; a session outlives both. The first
         call imports the X.509 library (30 ms): make it in a worker thread. Intermediate
@@ -317,16 +279,12 @@ class Certificates:
           PeerRejectedError: not signed by the authority we trust, outside its dates, revoked, or
             without a node's name.
         """
-        from cryptography import x509
-
         from novacron.security.pki import inspection
 
         try:
-            certificate = x509.load_der_x509_certificate(der)
-            inspection.look_through(certificate)
-            not_before = certificate.not_valid_before_utc.timestamp()
-            not_after = certificate.not_valid_after_utc.timestamp()
-        except inspection.faults() as exc:
+            certificate = inspection.load_der(der)
+            not_before, not_after = inspection.validity(certificate)
+        except inspection.FAULTS as exc:
             raise _rejected("it is no certificate") from exc
         now = self._now()
         if now < not_before:
@@ -339,17 +297,21 @@ class Certificates:
         roots, intermediates = self._trusted()
         issuer = inspection.issuer_of(certificate, roots, intermediates, now)
         if issuer is None and presented and self._opened_source().kind != "outside":
-            handovers = [
-                found
-                for found in map(_loaded, presented[:_MOST_PRESENTED])
-                if found is not None and inspection.is_handover(found)
-            ]
+            handovers = []
+            for each in presented[:_MOST_PRESENTED]:
+                with contextlib.suppress(*inspection.FAULTS):
+                    if inspection.is_handover(found := inspection.load_der(each)):
+                        handovers.append(found)
             issuer = inspection.issuer_of(certificate, roots, handovers, now)
         if issuer is None:
-            raise _rejected(
-                "it was not signed by the certificate authority this node trusts"
-                + self._former(certificate, roots)
-            )
+            why = "it was not signed by the certificate authority this node trusts"
+            bundle = self.material.bundle
+            if bundle is not None and bundle.former and certificate.issuer == roots[0].subject:
+                why += (
+                    ", but perhaps by one that this cluster had before: a node that was away while "
+                    "the authority's key was replaced has to join again"
+                )
+            raise _rejected(why)
         node_id = inspection.node_name(certificate)
         if node_id is None:
             raise _rejected(f"it has not exactly one name {inspection.NODE_URI}<id>")
@@ -364,19 +326,10 @@ class Certificates:
             raise error
         return PeerIdentity(node_id, serial, not_after, inspection.key_hash(issuer.public_key()))
 
-    def _former(self, certificate: x509.Certificate, roots: list[x509.Certificate]) -> str:
-        document = self.material.document
-        if document is None or not document.former or certificate.issuer != roots[0].subject:
-            return ""
-        return (
-            ", but perhaps by one that this cluster had before: a node that was away while the "
-            "authority's key was replaced has to join again"
-        )
-
     def status(self) -> dict[str, Any]:
         material = self.material
         return {
-            "own_authority": self._opened_source().own,
+            "own_authority": self.holds_authority,
             "authorities": list(material.authorities),
             "issued_by": material.issuer,
             "roots": material.roots_number,
@@ -404,8 +357,8 @@ class Certificates:
 
                 material = self.material
                 ca_data, data = material.trusted
-                roots = load_certificates(ca_data, str(material.authority), "")
-                chain = load_certificates(data, str(material.certificate), "")
+                roots = load_certificates(ca_data, str(material.authority))
+                chain = load_certificates(data, str(material.certificate))
                 self._roots = (roots, chain[1:])
             return self._roots
 
@@ -432,16 +385,17 @@ class Certificates:
 
 
 def _key_type(material: Material) -> type[object]:
-    """Of the key that the certificate is for."""
+    """The type of the key that the certificate is for."""
     from novacron.security.pki.inspection import load_certificates
 
-    certificate = load_certificates(material.trusted[1], str(material.certificate), "")[0]
+    certificate = load_certificates(material.trusted[1], str(material.certificate))[0]
     return type(certificate.public_key())
 
 
 def _load(context: ssl.SSLContext, material: Material) -> None:
     try:
-        context.load_cert_chain(material.certificate, material.private_key, password=_no_password)
+        # Without a password OpenSSL would ask on the terminal, and a boot would wait for an answer.
+        context.load_cert_chain(material.certificate, material.private_key, password=lambda: "")
         context.load_verify_locations(material.authority)
     except (ssl.SSLError, OSError) as exc:
         raise CertificateError(
@@ -450,24 +404,6 @@ def _load(context: ssl.SSLContext, material: Material) -> None:
             remedy="see `novacron certificate show`",
             key="security.certificate",
         ) from exc
-
-
-def _loaded(der: bytes) -> x509.Certificate | None:
-    from cryptography import x509
-
-    from novacron.security.pki import inspection
-
-    try:
-        found = x509.load_der_x509_certificate(der)
-        inspection.look_through(found)
-    except inspection.faults():
-        return None
-    return found
-
-
-def _no_password() -> str:
-    # Without this OpenSSL would ask on the terminal, and a boot would wait for an answer.
-    return ""
 
 
 def _rejected(

@@ -1,4 +1,6 @@
-"""What a certificate says, and everything that can be wrong with it, each said in its own words.
+"""X.509 for the rest of the package: reading certificates, checking them, keys and signatures.
+
+Importing this module costs 30 ms, so code that every boot runs imports it only where it is needed.
 
 Chain building follows RFC 5280 as far as a closed cluster needs it: signature, basic constraints,
 dates. TLS checks the same again during each handshake; this is for the operator's message.
@@ -7,19 +9,23 @@ dates. TLS checks the same again during each handshake; this is for the operator
 from __future__ import annotations
 
 import hashlib
-import time
+import ipaddress
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes, PublicKeyTypes
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
 
 from novacron import documents
 from novacron.security.errors import CertificateError, ClockSetBackError
-
-if TYPE_CHECKING:
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric.types import (
-        PrivateKeyTypes,
-        PublicKeyTypes,
-    )
 
 AUTHORITY_NAME = "NovaCron authority "
 """Before the cluster's name in the authority's certificate."""
@@ -27,64 +33,56 @@ NODE_URI = "urn:novacron:node:"
 AUTHORITY_URI = "urn:novacron:authority"
 """In the certificate of the node that holds the authority's key, and in no other."""
 _LONGEST_CHAIN = 8
+FAULTS: tuple[type[Exception], ...] = (
+    ValueError,
+    TypeError,
+    InvalidSignature,
+    UnsupportedAlgorithm,
+    x509.InvalidVersion,
+    x509.ExtensionNotFound,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
+"""The library's exceptions for a certificate, request or list that it cannot read or verify. It
+parses a field when that is asked for, so any look at a stranger's may raise one."""
 
 
-def faults() -> tuple[type[Exception], ...]:
-    """What the library raises for bytes that are no certificate, request or list, or one it cannot
-    read. It parses a field when that is asked for, so any look at a stranger's may raise one."""
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-
-    return (
-        ValueError,
-        TypeError,
-        UnsupportedAlgorithm,
-        x509.InvalidVersion,
-        x509.ExtensionNotFound,
-        x509.DuplicateExtension,
-        x509.UnsupportedGeneralNameType,
-    )
+def _readable(certificate: x509.Certificate) -> x509.Certificate:
+    """Raise one of :data:`FAULTS` now if a field that every caller uses cannot be read."""
+    _ = certificate.issuer, certificate.subject, validity(certificate)
+    return certificate
 
 
-def look_through(certificate: x509.Certificate) -> None:
-    """Raise one of :func:`faults` now, if a field that everybody goes by cannot be read."""
-    _ = certificate.issuer, certificate.subject
-    _ = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+def load_der(der: bytes) -> x509.Certificate:
+    """The certificate that a peer has shown. Raises one of :data:`FAULTS`."""
+    return _readable(x509.load_der_x509_certificate(der))
 
 
-def load_certificates(data: bytes, where: str, key: str) -> list[x509.Certificate]:
+def validity(certificate: x509.Certificate) -> tuple[float, float]:
+    """Its beginning and its end, in seconds since the epoch."""
+    return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
+
+
+def load_certificates(data: bytes, where: str, key: str = "") -> list[x509.Certificate]:
     """Every certificate in the PEM text *data*, in order.
 
     Raises:
       CertificateError: there is none, or one of them is damaged.
     """
-    from cryptography import x509
-
     try:
-        found = x509.load_pem_x509_certificates(data)
-        for each in found:
-            look_through(each)
-    except faults() as exc:
+        # The library raises ValueError if there is none.
+        return [_readable(each) for each in x509.load_pem_x509_certificates(data)]
+    except FAULTS as exc:
         raise CertificateError(
             f"cannot read the certificate {where}",
             why="it is not valid PEM" if data.strip() else "the file is empty",
             remedy="restore the file, or export the certificate again as PEM",
             key=key,
         ) from exc
-    if not found:
-        raise CertificateError(
-            f"cannot read the certificate {where}",
-            why="the file holds no certificate",
-            remedy="restore the file, or export the certificate again as PEM",
-            key=key,
-        )
-    return found
 
 
 def as_pem(certificate: x509.Certificate) -> bytes:
     """*certificate*, and nothing else that stood beside it where it was read."""
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     return certificate.public_bytes(Encoding.PEM)
 
 
@@ -94,9 +92,6 @@ def load_private_key(data: bytes, where: str, key: str) -> PrivateKeyTypes:
     Raises:
       CertificateError: there is none, it is damaged, or it needs a pass phrase.
     """
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives import serialization
-
     try:
         return serialization.load_pem_private_key(data, None)
     except TypeError:
@@ -110,32 +105,71 @@ def load_private_key(data: bytes, where: str, key: str) -> PrivateKeyTypes:
 def key_hash(key: PublicKeyTypes) -> str:
     """SHA-256 of the public *key* (SubjectPublicKeyInfo, DER) in hexadecimal, by which an authority
     is known: unlike that of its certificate, it stays when the certificate is renewed (RFC 7469)."""
-    from cryptography.hazmat.primitives import serialization
-
-    data = key.public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
+    data = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(data).hexdigest()
 
 
-def _uris(certificate: x509.Certificate) -> list[str]:
-    from cryptography import x509
+def authority_hash(certificate: x509.Certificate | None) -> str:
+    """The :func:`key_hash` of an authority's certificate; empty for None."""
+    return "" if certificate is None else key_hash(certificate.public_key())
 
+
+def new_key() -> ec.EllipticCurvePrivateKey:
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def private_bytes(key: ec.EllipticCurvePrivateKey, encoding: Encoding = Encoding.PEM) -> bytes:
+    return key.private_bytes(encoding, PrivateFormat.PKCS8, NoEncryption())
+
+
+def sign(key: PrivateKeyTypes, text: bytes) -> bytes:
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise CertificateError("cannot sign with the node's key", why="it is no ECDSA key")
+    return key.sign(text, ec.ECDSA(hashes.SHA256()))
+
+
+def has_signed(certificate: x509.Certificate, text: bytes, signature: bytes) -> bool:
+    """Whether :func:`sign` made *signature* of *text* with the key of *certificate*."""
+    key = certificate.public_key()
+    if not isinstance(key, ec.EllipticCurvePublicKey):
+        return False
+    try:
+        key.verify(signature, text, ec.ECDSA(hashes.SHA256()))
+    except FAULTS:
+        return False
+    return True
+
+
+def node_subject(node_id: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"NovaCron node {node_id}")])
+
+
+def alternative_names(uris: Sequence[str], hosts: Sequence[str]) -> x509.SubjectAlternativeName:
+    names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri) for uri in uris]
+    for host in hosts:
+        try:
+            names.append(x509.IPAddress(ipaddress.ip_address(host)))
+        except ValueError:
+            names.append(x509.DNSName(host))
+    return x509.SubjectAlternativeName(names)
+
+
+def _names(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        return names.get_values_for_type(x509.UniformResourceIdentifier)
-    except faults():
+    except FAULTS:
         return []
+    return [str(name.value) for kind in kinds for name in names if isinstance(name, kind)]
 
 
 def holds_authority(certificate: x509.Certificate) -> bool:
     """Whether it names the node that holds the authority's key."""
-    return AUTHORITY_URI in _uris(certificate)
+    return AUTHORITY_URI in _names(certificate, x509.UniformResourceIdentifier)
 
 
 def node_name(certificate: x509.Certificate) -> str | None:
     """The node id in the certificate's ``urn:novacron:node:`` name."""
-    uris = _uris(certificate)
+    uris = _names(certificate, x509.UniformResourceIdentifier)
     ids = [uri.removeprefix(NODE_URI) for uri in uris if uri.startswith(NODE_URI)]
     # Two node names in one certificate would let it be whichever suits.
     return ids[0] if len(ids) == 1 else None
@@ -143,16 +177,7 @@ def node_name(certificate: x509.Certificate) -> str | None:
 
 def host_names(certificate: x509.Certificate) -> list[str]:
     """DNS names and addresses in the certificate."""
-    from cryptography import x509
-
-    try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except faults():
-        return []
-    return [
-        *names.get_values_for_type(x509.DNSName),
-        *(str(address) for address in names.get_values_for_type(x509.IPAddress)),
-    ]
+    return _names(certificate, x509.DNSName, x509.IPAddress)
 
 
 def check_dates(certificate: x509.Certificate, where: str, key: str, now: float) -> None:
@@ -161,8 +186,7 @@ def check_dates(certificate: x509.Certificate, where: str, key: str, now: float)
       CertificateError: it has expired.
       ClockSetBackError: it is not valid yet.
     """
-    not_before = certificate.not_valid_before_utc.timestamp()
-    not_after = certificate.not_valid_after_utc.timestamp()
+    not_before, not_after = validity(certificate)
     if now < not_before:
         raise ClockSetBackError(
             f"cannot use {where}",
@@ -190,12 +214,7 @@ def check_key(
     Raises:
       CertificateError: *private_key* is not the one the certificate was issued for.
     """
-    from cryptography.hazmat.primitives import serialization
-
-    encoding = serialization.Encoding.DER
-    form = serialization.PublicFormat.SubjectPublicKeyInfo
-    ours = private_key.public_key().public_bytes(encoding, form)
-    if ours != certificate.public_key().public_bytes(encoding, form):
+    if key_hash(private_key.public_key()) != key_hash(certificate.public_key()):
         raise CertificateError(
             f"cannot use {where}",
             why="the private key does not match the certificate",
@@ -211,8 +230,6 @@ def check_purposes(chain: Sequence[x509.Certificate], where: str, key: str) -> N
     Raises:
       CertificateError: it is not for both.
     """
-    from cryptography import x509
-
     usages = {
         "serverAuth": x509.oid.ExtendedKeyUsageOID.SERVER_AUTH,
         "clientAuth": x509.oid.ExtendedKeyUsageOID.CLIENT_AUTH,
@@ -259,20 +276,16 @@ def check_name(certificate: x509.Certificate, node_id: str, where: str, key: str
 
 
 def authority_name(certificate: x509.Certificate) -> str:
-    """What people call the authority: the cluster's name, or the id of the node that made it."""
-    from cryptography import x509
-
+    """The authority's name for people: the cluster's name, or the id of the node that made it."""
     names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     text = names[0].value if names else ""
     return (text if isinstance(text, str) else "").removeprefix(AUTHORITY_NAME)
 
 
 def is_authority(certificate: x509.Certificate) -> bool:
-    from cryptography import x509
-
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
-    except faults():
+    except FAULTS:
         return False
     return constraints.ca
 
@@ -293,24 +306,19 @@ def issuer_of(
     intermediates: Sequence[x509.Certificate],
     now: float,
 ) -> x509.Certificate | None:
-    """What has issued *certificate*, where a chain of valid signatures leads from there to one of
+    """The issuer of *certificate*, if a chain of valid signatures leads from there to one of
     *roots*; None where none does."""
-    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-
     current, issuer = certificate, None
     for _ in range(_LONGEST_CHAIN):
         for candidate in (*roots, *intermediates):
             if candidate.subject != current.issuer or not is_authority(candidate):
                 continue
-            if not (
-                candidate.not_valid_before_utc.timestamp()
-                <= now
-                < candidate.not_valid_after_utc.timestamp()
-            ):
+            not_before, not_after = validity(candidate)
+            if not not_before <= now < not_after:
                 continue
             try:
                 current.verify_directly_issued_by(candidate)
-            except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError):
+            except FAULTS:
                 continue
             issuer = issuer or candidate
             if candidate in roots:
@@ -333,13 +341,13 @@ def check_chain(
     roots: Sequence[x509.Certificate],
     where: str,
     key: str,
-    now: float | None = None,
+    now: float,
 ) -> None:
     """
     Raises:
       CertificateError: no signature leads from ``chain[0]`` to one of *roots*.
     """
-    if not issued_by(chain[0], roots, chain[1:], time.time() if now is None else now):
+    if not issued_by(chain[0], roots, chain[1:], now):
         raise CertificateError(
             f"cannot use {where}",
             why="it was not signed by the certificate authority this node trusts",

@@ -1,4 +1,4 @@
-"""What the node that holds the authority's key does for the others: issue and revoke.
+"""Issuing and revoking other nodes' certificates, on the node that holds the authority's key.
 
 Every method blocks, on disk and on arithmetic, and may be called from several threads and processes
 at once: what is decided together is decided under the ledger's lock.
@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+
+from cryptography import x509
 
 from novacron import documents
 from novacron.config.schema import SecuritySettings
@@ -24,17 +25,12 @@ from novacron.security.errors import (
     TokenNotFoundError,
 )
 from novacron.security.keys.keyring import Keyring
+from novacron.security.pki import inspection
 from novacron.security.pki.authority import Authority
-from novacron.security.pki.inspection import (
-    host_names,
-    issuer_of,
-    key_hash,
-    load_certificates,
-    node_name,
-)
 from novacron.security.pki.join_tokens import JoinTokens
 from novacron.security.pki.ledger import Issued, Ledger
-from novacron.security.pki.requests import LOOPBACK, Request, check_request
+from novacron.security.pki.names import LOOPBACK
+from novacron.security.pki.requests import Request, check_request, refused
 from novacron.security.pki.revocations import (
     RevocationList,
     Revocations,
@@ -42,9 +38,9 @@ from novacron.security.pki.revocations import (
     check_list,
     list_builder,
 )
-
-if TYPE_CHECKING:
-    from cryptography import x509
+from novacron.security.storage import (
+    read_file,
+)
 
 MOST_A_DAY = 12
 """Certificates for one node in a day. One that renews more often than it must is slowed down here,
@@ -57,7 +53,6 @@ _LONGEST_VALIDITY = 825 * 86400.0
 _SERIAL = re.compile(r"[0-9a-f]{24,39}|[1-7][0-9a-f]{39}")
 """Long enough to be meant as one, and of no more than the 159 bits that a list can hold (RFC 5280
 allows 20 bytes with a sign)."""
-_NONE: Mapping[str, Revoked] = {}
 _REASONS = {
     "unspecified": "unspecified",
     "key-compromise": "keyCompromise",
@@ -65,8 +60,7 @@ _REASONS = {
     "cessation-of-operation": "cessationOfOperation",
     "privilege-withdrawn": "privilegeWithdrawn",
 }
-REASONS = tuple(_REASONS)
-"""What a revocation can be put down to (RFC 5280 5.3.1, those that fit a node)."""
+"""The reasons for a revocation (RFC 5280 5.3.1, those that fit a node)."""
 
 
 class Grant(Record):
@@ -77,7 +71,7 @@ class Grant(Record):
     certificate: str
     """PEM; behind it the handover, where the authority's key was replaced lately."""
     authority: str
-    """PEM of every authority that is trusted; behind it the document that lists them, if there is
+    """PEM of every authority that is trusted; behind it the bundle that lists them, if there is
     one."""
     not_after: float
     """Seconds since the epoch."""
@@ -85,13 +79,16 @@ class Grant(Record):
     """Names that were asked for and are another node's."""
 
 
-def holds_authority(directory: DataDirectory, settings: SecuritySettings) -> bool:
-    """Whether the node holds an authority that others join. Costs two ``stat``."""
-    return (
-        settings.certificate is None
-        and (directory.pki / "ca.key").exists()
-        and not (directory.pki / "joined.json").exists()
-    )
+def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) -> None:
+    """Raise NotAuthorityError unless the node holds an authority that others can join."""
+    joined = (directory.pki / "joined.json").exists()
+    if settings.certificate is not None or joined or not (directory.pki / "ca.key").exists():
+        raise NotAuthorityError(
+            "this node issues and revokes nothing",
+            why="it does not hold the authority's key",
+            remedy="do this on the node where `novacron pki init` was run; `novacron pki show` tells "
+            "which authority this one trusts",
+        )
 
 
 class Issuer:
@@ -108,19 +105,14 @@ class Issuer:
         *,
         now: Callable[[], float] = time.time,
     ) -> None:
-        self._directory = directory
-        self._settings = settings
-        self._tokens = tokens
+        self.directory = directory
+        self.settings = settings
+        self.tokens = tokens
         self._revocations = revocations
         self._node_id = node_id
-        self._now = now
+        self.now = now
         self.authority = Authority(directory, keyring, settings.ca_days)
         self.ledger = Ledger(directory, now=now)
-
-    @property
-    def present(self) -> bool:
-        """See :func:`holds_authority`."""
-        return holds_authority(self._directory, self._settings)
 
     # --- Issue ----------------------------------------------------------------------------------
 
@@ -134,24 +126,24 @@ class Issuer:
           JoinTokenError: of the token, see :meth:`JoinTokens.claim_blocking`.
           StorageFailedError: the disk refuses.
         """
-        self._check_present()
+        check_holds_authority(self.directory, self.settings)
         asked = check_request(request)
         with self.ledger.changing() as entries:
             for entry in entries:
                 if (
                     entry.token == token
                     and (entry.key, entry.node_id) == (asked.key_hash, asked.node_id)
-                    and entry.live(self._now())
+                    and entry.live(self.now())
                 ):
                     # Its answer was lost on the way. The token is looked at again all the same.
-                    self._tokens.claim_blocking(token, asked.node_id, asked.key_hash)
+                    self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
                     return self._grant(entry, asked)
             self._check_key(asked, entries)
             self._check_id(asked, entries, token)
             self._check_room(asked, entries)
             # Used up before anything is issued: a crash between the two leaves a token that its key,
             # and no other, can use again.
-            self._tokens.claim_blocking(token, asked.node_id, asked.key_hash)
+            self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
             return self._issue(asked, entries, token)
 
     def renew(self, node_id: str, serial: str, request: bytes) -> Grant:
@@ -163,48 +155,30 @@ class Issuer:
           RequestRefusedError: of the request, or the certificate it was shown with is revoked.
           StorageFailedError: the disk refuses.
         """
-        self._check_present()
+        check_holds_authority(self.directory, self.settings)
         asked = check_request(request)
         if asked.node_id != node_id:
-            raise RequestRefusedError(
-                "the certificate request is refused",
-                why=f"it is for node {asked.node_id}, and node {node_id} asks",
-            )
+            raise refused(f"it is for node {asked.node_id}, and node {node_id} asks")
         with self.ledger.changing() as entries:
-            now = self._now()
+            now = self.now()
             revoked = {entry.serial for entry in entries if entry.revoked is not None}
             if serial in revoked or self._revocations.find(serial) is not None:
-                raise RequestRefusedError(
-                    "the certificate request is refused",
-                    why="the certificate it was shown with is revoked",
-                )
+                raise refused("the certificate it was shown with is revoked")
             self._check_key(asked, entries)
             for entry in reversed(entries):
-                if entry.key == asked.key_hash and entry.live(now) and self._is_of_today(entry):
+                if (
+                    entry.key == asked.key_hash
+                    and entry.live(now)
+                    and self._by_present_authority(entry)
+                ):
                     return self._grant(entry, asked)
             self._check_room(asked, entries)
             return self._issue(asked, entries, None)
 
-    def _issuer_of(self, certificate: x509.Certificate) -> str:
-        """Found out from the certificate: the authority may be replaced between two looks at it."""
-        issuer = issuer_of(certificate, self.authority.certificates(), (), self._now())
-        return key_hash(issuer.public_key()) if issuer is not None else ""
-
-    def _is_of_today(self, entry: Issued) -> bool:
+    def _by_present_authority(self, entry: Issued) -> bool:
         """Whether the authority that issues now has issued it."""
-        document = self.authority.document()
-        if document is None:
-            return True
-        present = key_hash(self.authority.certificate().public_key())
-        return (entry.authority or document.cluster) == present
-
-    def _check_present(self) -> None:
-        if not self.present:
-            raise NotAuthorityError(
-                "this node cannot issue certificates",
-                why="it does not hold the authority's key",
-                remedy="ask the node where `novacron pki init` was run",
-            )
+        bundle = self.authority.bundle()
+        return bundle is None or (entry.authority or bundle.cluster) == self.authority.hashes()[0]
 
     def _check_key(self, asked: Request, entries: Sequence[Issued]) -> None:
         for entry in entries:
@@ -232,12 +206,12 @@ class Issuer:
                 remedy="start from an empty data directory",
                 key="system.node_id",
             )
-        bound = self._tokens.bound_to(token)
+        bound = found.node_id if (found := self.tokens.find(token)) else None
         for entry in entries:
             if (
                 entry.node_id == asked.node_id
                 and entry.key != asked.key_hash
-                and entry.live(self._now())
+                and entry.live(self.now())
                 and bound != asked.node_id
             ):
                 raise JoinConflictError(
@@ -251,34 +225,24 @@ class Issuer:
                 )
 
     def _check_room(self, asked: Request, entries: Sequence[Issued]) -> None:
-        yesterday = self._now() - 86400.0
+        yesterday = self.now() - 86400.0
         lately = sum(
             entry.node_id == asked.node_id and entry.issued > yesterday for entry in entries
         )
-        if lately >= MOST_A_DAY or len(entries) >= MOST_ISSUED:
-            raise TokenLimitError(
-                "no more certificates are issued",
-                why=f"node {asked.node_id} has had {lately} in the last 24 hours"
-                if lately >= MOST_A_DAY
-                else f"there are {len(entries)} on record",
-                remedy="find out why it asks so often"
-                if lately >= MOST_A_DAY
-                else "wait until some have expired for 30 days",
-            )
+        what = "no more certificates are issued"
+        if lately >= MOST_A_DAY:
+            why = f"node {asked.node_id} has had {lately} in the last 24 hours"
+            raise TokenLimitError(what, why=why, remedy="find out why it asks so often")
+        if len(entries) >= MOST_ISSUED:
+            why = f"there are {len(entries)} on record"
+            raise TokenLimitError(what, why=why, remedy="wait until some have expired for 30 days")
 
     def _issue(self, asked: Request, entries: list[Issued], token: str | None) -> Grant:
-        from cryptography.hazmat.primitives.serialization import Encoding
-
-        settings, now = self._settings, self._now()
-        names, _ = self._names(asked, entries)
-        certificate = self.authority.certify(
-            asked.key,
-            asked.node_id,
-            names,
-            settings.certificate_days,
-            now,
-            settings.clock_tolerance,
-        )
+        days, backdate = self.settings.certificate_days, self.settings.clock_tolerance
+        names, now = self._names(asked, entries), self.now()
+        certificate = self.authority.certify(asked.key, asked.node_id, names, days, now, backdate)
+        # Read from the certificate: the authority may be replaced between two looks at it.
+        issuer = inspection.issuer_of(certificate, self.authority.certificates(), (), self.now())
         entry = Issued(
             f"{certificate.serial_number:x}",
             asked.node_id,
@@ -286,48 +250,41 @@ class Issuer:
             tuple(names),
             now,
             certificate.not_valid_after_utc.timestamp(),
-            certificate.public_bytes(Encoding.PEM).decode(),
+            inspection.as_pem(certificate).decode(),
             token,
-            authority=self._issuer_of(certificate),
+            authority=inspection.authority_hash(issuer),
         )
         # On record before anybody has it: what was given out can be revoked.
         self.ledger.write([*entries, entry])
         return self._grant(entry, asked)
 
-    def _names(
-        self, asked: Request, entries: Sequence[Issued]
-    ) -> tuple[list[str], tuple[str, ...]]:
-        """The names to issue for, and those that are another node's: a node that could take a name
+    def _names(self, asked: Request, entries: Sequence[Issued]) -> list[str]:
+        """The requested names that no other node has: a node that could take a name
         over could stand in for the other's REST interface."""
-        now = self._now()
+        now = self.now()
         taken = {
             name
             for entry in entries
             if entry.node_id != asked.node_id and entry.live(now)
             for name in entry.names
         }
-        taken |= set(host_names(self.own_certificate()))
-        taken -= LOOPBACK
-        names = [name for name in asked.names if name not in taken]
-        return names, tuple(name for name in asked.names if name in taken)
+        taken |= set(inspection.host_names(self.own_certificate()))
+        return [name for name in asked.names if name in LOOPBACK or name not in taken]
 
     def own_certificate(self) -> x509.Certificate:
-        """Of this node."""
-        path = self._directory.pki / "node.pem"
-        try:
-            data = path.read_bytes()
-        except FileNotFoundError:
+        path = self.directory.pki / "node.pem"
+        if (data := read_file(path)) is None:
             return self.authority.certificate()
-        return load_certificates(data, str(path), "")[0]
+        return inspection.load_certificates(data, str(path))[0]
 
     def _grant(self, entry: Issued, asked: Request) -> Grant:
         left_out = tuple(name for name in asked.names if name not in entry.names)
-        document = self.authority.document()
-        chain = document.chain(self._now()) if document is not None else ""
+        bundle = self.authority.bundle()
+        chain = bundle.chain(self.now()) if bundle is not None else ""
         return Grant(
             entry.node_id,
             entry.serial,
-            entry.certificate + (chain if self._is_of_today(entry) else ""),
+            entry.certificate + (chain if self._by_present_authority(entry) else ""),
             self.authority.path.read_text("ascii"),
             entry.not_after,
             left_out,
@@ -346,21 +303,11 @@ class Issuer:
           RevocationListError: the list is full.
           StorageFailedError: the disk refuses; repeat it, since some may know already.
         """
-        self._check_present()
+        check_holds_authority(self.directory, self.settings)
         target = target.lower().replace(":", "")
         with self.ledger.changing() as entries:
-            now = self._now()
             chosen = self._chosen(target, entries)
-            marked = [
-                entry._replace(revoked=now, reason=_REASONS[reason])
-                if entry.serial in chosen and entry.revoked is None
-                else entry
-                for entry in entries
-            ]
-            # The mark first: from then on no renewal is granted, and a command that is cut short
-            # here is simply repeated.
-            self.ledger.write(marked)
-            self._publish(chosen, marked, _REASONS[reason])
+            self._revoke(entries, dict.fromkeys(chosen, Revoked(self.now(), _REASONS[reason])))
             return sorted(chosen)
 
     def take_back(self, found: RevocationList) -> bool:
@@ -369,20 +316,13 @@ class Issuer:
 
         Raises as :meth:`revoke`.
         """
-        self._check_present()
+        check_holds_authority(self.directory, self.settings)
         with self.ledger.changing() as entries:
             listed = self._kept(entries)
             lost = self._valid(found.entries, entries)
             if lost.keys() | listed.keys() <= self._revocations.current.entries.keys():
                 return False
-            marked = [
-                entry._replace(revoked=lost[entry.serial].at, reason=lost[entry.serial].reason)
-                if entry.serial in lost and entry.revoked is None
-                else entry
-                for entry in entries
-            ]
-            self.ledger.write(marked)
-            self._publish((), marked, "", lost)
+            self._revoke(entries, lost)
             return True
 
     def sign_list_anew(self) -> bool:
@@ -396,7 +336,7 @@ class Issuer:
             try:
                 check_list(current.pem, self.authority.certificates()[:1])
             except RevocationListError:
-                self._publish(set(), entries, "")
+                self._publish(entries, {})
                 return True
             return False
 
@@ -404,7 +344,7 @@ class Issuer:
         own = self.own_certificate()
         # Other tools print whole bytes, where a serial here begins with its first digit.
         serial = target.lstrip("0")
-        own_id = node_name(own) or ""
+        own_id = inspection.node_name(own) or ""
         known = {own_id, *(entry.node_id for entry in entries)}
         nodes = {each for each in known if each == target}
         if not nodes and len(target) >= 4:
@@ -426,7 +366,7 @@ class Issuer:
                 remedy="give more of its id",
             )
         if nodes:
-            now = self._now()
+            now = self.now()
             return {
                 entry.serial
                 for entry in entries
@@ -442,7 +382,7 @@ class Issuer:
         )
 
     def _kept(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
-        """What is on the list and has to stay there: a certificate that has expired needs no entry.
+        """The entries that have to stay on the list: a certificate that has expired needs no entry.
         The list itself is where to start from: it may come from a time that this node's ledger, once
         restored from a backup, does not know of."""
         self._revocations.refresh_blocking()
@@ -453,7 +393,7 @@ class Issuer:
         return self._valid(known, entries)
 
     def _valid(self, known: Mapping[str, Revoked], entries: Sequence[Issued]) -> dict[str, Revoked]:
-        horizon = self._now() - 86400.0
+        horizon = self.now() - 86400.0
         ends = {entry.serial: entry.not_after for entry in entries}
         return {
             serial: each
@@ -461,19 +401,23 @@ class Issuer:
             if ends.get(serial, each.at + _LONGEST_VALIDITY) > horizon
         }
 
-    def _publish(
-        self,
-        chosen: Collection[str],
-        marked: Sequence[Issued],
-        reason: str,
-        known: Mapping[str, Revoked] = _NONE,
-    ) -> None:
+    def _revoke(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
+        marked = [
+            entry._replace(revoked=added[entry.serial].at, reason=added[entry.serial].reason)
+            if entry.serial in added and entry.revoked is None
+            else entry
+            for entry in entries
+        ]
+        # The ledger first: from then on no renewal is granted, and a command that is cut short
+        # here is simply repeated.
+        self.ledger.write(marked)
+        self._publish(marked, added)
+
+    def _publish(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
         for _ in range(_ATTEMPTS):
-            listed = {**known, **self._kept(marked)}
-            for serial in chosen:
-                listed.setdefault(serial, Revoked(self._now(), reason))
+            listed = {**added, **self._kept(entries)}
             number = self._revocations.current.number + 1
-            builder = list_builder(listed, number, self.authority.certificate(), self._now())
+            builder = list_builder(listed, number, self.authority.certificate(), self.now())
             if self._revocations.offer_blocking(self.authority.sign_list(builder)):
                 return
             # A peer has told this node of a newer list meanwhile: this one goes on from that.

@@ -1,51 +1,49 @@
-"""The join tokens that an authority's node has given out: ``secrets/join-tokens.json``.
+"""Join tokens, each used up by the first key that it lets in: ``secrets/join-tokens.json``.
 
-Apart from the API tokens, since these name no caller: one is used up by the first key it lets in.
-The node and ``novacron token`` change the file under a lock, and each starts from what is on disk.
+One is printed as ``ncj_<id>_<secret>_<hash>``. The hash is that of the authority's public key, so the
+joining node can recognise the authority before it shows the secret. The hash is public; only
+``ncj_<id>_<secret>`` goes over the wire.
 """
 
 from __future__ import annotations
 
 import hmac
-import secrets
+import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_durably
 from novacron.environment.identity import UUID
 from novacron.errors import SecurityError
 from novacron.observe import Counter
+from novacron.record import Record
+from novacron.security.access.resources import invalid_token
 from novacron.security.access.roles import Principal, Role
-from novacron.security.access.token_record import check_name
-from novacron.security.errors import (
-    JoinTokenError,
-    TokenInvalidError,
-    TokenLimitError,
-    TokenNotFoundError,
-    storage_failure,
+from novacron.security.access.token_policy import (
+    JOIN_PREFIX,
+    CreatedToken,
+    check_name,
+    hash_token,
+    mint,
 )
-from novacron.security.filelock import held
+from novacron.security.access.tokens import TokenFile, as_base64
+from novacron.security.errors import JoinTokenError
 from novacron.security.keys.references import register_token
-from novacron.security.pki.join_token import (
-    JoinToken,
-    from_document,
-    hash_secret,
-    id_of,
-    new_secret,
+from novacron.security.storage import (
+    read_record,
 )
 
 LONGEST_TTL = 30 * 86400.0
 """Seconds. A token that lies about for longer is one that nobody remembers."""
 DEFAULT_TTL = 600.0
-LIMIT = 1000
-"""Usable ones at once."""
 GUESSES = 10
 """Wrong secrets for one id, after which that token is void while this process lives. Guessing 256
 bits is hopeless; it is so that somebody who tries is noticed."""
-_KEEP_DEAD = 30 * 86400.0
+NEW_TOKEN = "make one with `novacron token create --role node --ttl 10m` on the authority's node"
+_SECRET = re.compile(r"ncj_([0-9a-f]{16})_[A-Za-z0-9_-]{43}")
+_TEXT = re.compile(rf"({_SECRET.pattern})_([0-9a-f]{{64}})")
 _NO_HASH = b"\0" * 32
 
 _CHECKS = Counter(
@@ -53,45 +51,101 @@ _CHECKS = Counter(
 )
 
 
-class JoinTokens:
-    """Methods that end in ``_blocking`` belong in a worker thread."""
+class JoinTokenText(Record):
+    """The parts of a printed join token."""
+
+    id: str
+    secret: str
+    """The part that is sent to the authority's node."""
+    authority: str
+    """SHA-256 of the authority's public key, hexadecimal."""
+
+
+def parse(text: str) -> JoinTokenText:
+    """Take a printed token apart. A JoinTokenError says what is wrong, and repeats none of *text*."""
+    text = text.strip()
+    if found := _TEXT.fullmatch(text):
+        return JoinTokenText(found[2], found[1], found[3])
+    why = "it does not have the form ncj_<id>_<secret>_<authority>"
+    if text.startswith("nct_"):
+        why = "it is an API token, which lets nobody join"
+    elif _SECRET.match(text) is not None:
+        why = "its end is missing: it was not copied whole"
+    elif not text:
+        why = "it is empty"
+    remedy = f"{NEW_TOKEN}, and copy all of it"
+    raise JoinTokenError("cannot use the join token", why=why, remedy=remedy)
+
+
+class JoinToken(Record):
+    """The stored part of a join token. Times are seconds since the epoch."""
+
+    id: str
+    name: str
+    hash: bytes
+    created: float
+    expires: float
+    node_id: str | None = None
+    """The only node it lets in; None for any."""
+    revoked: float | None = None
+    used: float | None = None
+    used_by: str = ""
+    """Id of the node that used it."""
+    used_key: str = ""
+    """Hash of the public key it was used for: that key may ask again, and no other."""
+
+    def state(self, now: float) -> str:
+        if self.revoked is not None:
+            return "revoked"
+        if self.used is not None:
+            return "used"
+        return "active" if now < self.expires else "expired"
+
+    def describe(self, now: float) -> dict[str, Any]:
+        """For people: no hash. The same keys as an API token's, and who used it."""
+        return {
+            "id": self.id,
+            "name": self.name,
+            "role": "node",
+            "resources": ["*"],
+            "created": documents.to_text(self.created),
+            "expires": documents.to_text(self.expires),
+            "state": self.state(now),
+            "node_id": self.used_by or self.node_id,
+        }
+
+
+class JoinTokens(TokenFile[JoinToken]):
+    """The join tokens that the authority's node has given out."""
+
+    file_name = "join-tokens.json"
+    versions = (1,)
+    kind = "join token"
+    remedy = "move the file away: the tokens in it are void then, and new ones can be made"
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
-        self.path = directory.secrets / "join-tokens.json"
-        self._lock_path = directory.secrets / "join-tokens.lock"
-        self._now = now
-        # One value, since the event loop and a worker thread may replace it at the same time: what
-        # was read and the stamp of another file must never be taken for a pair.
-        self._known: tuple[dict[str, JoinToken], documents.Stamp | None] = ({}, None)
+        super().__init__(directory, now=now)
         self._guesses: dict[str, int] = {}
 
-    def __repr__(self) -> str:
-        return f"JoinTokens({len(self._known[0])})"
-
-    # --- Use ------------------------------------------------------------------------------------
-
     def authenticate(self, secret: str) -> Principal:
-        """Whose join token *secret* is. A used one passes: its key may repeat its request, which
+        """The holder of *secret*. A used token passes: its key may repeat its request, which
         :meth:`claim_blocking` decides. Costs a ``stat``, and a read when the file has changed.
 
         Raises:
-          JoinTokenError: it lets nobody in. Only who knows the secret is told why.
+          JoinTokenError: it lets nobody in. Only a caller who knows the secret is told why.
         """
-        tokens = self._present()
-        id = id_of(secret)
-        token = tokens.get(id) if id is not None else None
+        shaped = _SECRET.fullmatch(secret)
+        token = self.find(shaped[1]) if shaped else None
         expected = token.hash if token is not None else _NO_HASH
-        matches = hmac.compare_digest(hash_secret(secret[:256]), expected)
+        matches = hmac.compare_digest(hash_token(secret), expected)
         if token is None or not matches:
             _CHECKS.inc("unknown")
             if token is not None:
                 self._guesses[token.id] = self._guesses.get(token.id, 0) + 1
-            raise _refused("this node has given out no such token", NEW_TOKEN)
+            raise _refused("this node has given out no such token")
         if self._guesses.get(token.id, 0) >= GUESSES:
             _CHECKS.inc("guessed")
-            raise _refused(
-                f"somebody has tried {GUESSES} wrong secrets for it, so that it is void", NEW_TOKEN
-            )
+            raise _refused(f"somebody has tried {GUESSES} wrong secrets for it, so that it is void")
         self._check_alive(token)
         _CHECKS.inc("accepted")
         register_token(secret)
@@ -106,11 +160,10 @@ class JoinTokens:
           JoinTokenError: it has expired, was revoked, is for another node, or was used.
           StorageFailedError: that it was used cannot be kept; it was not.
         """
-        with held(self._lock_path):
-            tokens = self._read()
+        with self._changing() as tokens:
             token = tokens.get(id)
             if token is None:
-                raise _refused("this node has given out no such token", NEW_TOKEN)
+                raise _refused("this node has given out no such token")
             self._check_alive(token)
             if token.node_id is not None and token.node_id != node_id:
                 raise _refused(
@@ -128,161 +181,69 @@ class JoinTokens:
                     f"`novacron certificate revoke {token.used_by}`",
                 )
             claimed = token._replace(used=self._now(), used_by=node_id, used_key=key)
-            self._replace({**tokens, id: claimed})
+            self._save({**tokens, id: claimed})
             return claimed
-
-    def knows(self, id: str) -> bool:
-        return id in self._present()
-
-    def bound_to(self, id: str) -> str | None:
-        """The only node that the token *id* lets in; None for any."""
-        token = self._present().get(id)
-        return token.node_id if token is not None else None
 
     def _check_alive(self, token: JoinToken) -> None:
         now = self._now()
         if token.revoked is not None:
             _CHECKS.inc("revoked")
-            raise _refused(f"it was revoked at {documents.to_text(token.revoked)}", NEW_TOKEN)
+            raise _refused(f"it was revoked at {documents.to_text(token.revoked)}")
         if now >= token.expires:
             _CHECKS.inc("expired")
             raise _refused(
                 f"it expired at {documents.to_text(token.expires)}, and the clock of the "
                 f"authority's node says {documents.to_text(now)}",
-                NEW_TOKEN,
             )
-
-    # --- Change ---------------------------------------------------------------------------------
 
     def create_blocking(
-        self, name: str = "", ttl: float = DEFAULT_TTL, node_id: str | None = None
-    ) -> tuple[str, str]:
-        """Make a token; returns its id and its secret, which nothing gives a second time.
-
-        Raises:
-          TokenInvalidError: an argument makes no sense.
-          TokenLimitError: there are too many.
-          StorageFailedError: it could not be kept; it is not valid.
-        """
-        name = name or "a node"
+        self, name: str = "", ttl: float | None = None, node_id: str | None = None
+    ) -> CreatedToken:
+        """Make a token. Raises TokenInvalidError for an argument, TokenLimitError for too many."""
+        name, ttl = name or "a node", DEFAULT_TTL if ttl is None else ttl
         check_name(name)
         if not 1 <= ttl <= LONGEST_TTL:
-            raise TokenInvalidError(
-                "cannot make the join token",
-                why="its time to live is not between 1 second and 30 days",
-                remedy="choose minutes: it is needed once",
+            raise invalid_token(
+                "its time to live is not between 1 second and 30 days",
+                "choose minutes: a join token is needed once",
             )
         if node_id is not None and UUID.fullmatch(node_id) is None:
-            raise TokenInvalidError(
-                "cannot make the join token",
-                why=f"{node_id[:64]!r} is no node's id",
-                remedy="give the UUID in the other node's identity.json, or none for any node",
+            raise invalid_token(
+                f"{node_id[:64]!r} is no node's id",
+                "give the UUID in the other node's identity.json, or none for any node",
             )
-        now = self._now()
-        with held(self._lock_path):
-            tokens = self._read()
-            if sum(token.state(now) == "active" for token in tokens.values()) >= LIMIT:
-                raise TokenLimitError(
-                    "cannot make the join token",
-                    why=f"there are {LIMIT} usable ones already",
-                    remedy="revoke some with `novacron token revoke`",
-                )
-            id = secrets.token_hex(8)
-            secret = new_secret(id)
-            register_token(secret)
-            token = JoinToken(id, name, hash_secret(secret), now, now + ttl, node_id)
-            self._replace({**tokens, id: token})
-        return id, secret
-
-    def revoke_blocking(self, id: str) -> None:
-        """Twice is harmless.
-
-        Raises:
-          TokenNotFoundError: there is no such join token.
-          StorageFailedError: that could not be kept; the token is still valid.
-        """
-        with held(self._lock_path):
-            tokens = self._read()
-            token = tokens.get(id)
-            if token is None:
-                raise TokenNotFoundError(
-                    f"cannot revoke the token {id[:32]!r}",
-                    why="there is no token with this id",
-                    remedy="list them with `novacron token list`",
-                )
-            if token.revoked is None:
-                self._replace({**tokens, id: token._replace(revoked=self._now())})
+        created, now = mint(JOIN_PREFIX), self._now()
+        self._add(JoinToken(created.id, name, hash_token(created.secret), now, now + ttl, node_id))
+        return created
 
     def void_before_blocking(self, moment: float) -> int:
-        """Revoke those that can still be used and were made before *moment*; returns how many.
-
-        Raises:
-          StorageFailedError: that could not be kept; they are still valid.
-        """
-        with held(self._lock_path):
-            tokens, now = self._read(), self._now()
+        """Revoke the usable tokens that were made before *moment*; returns how many."""
+        with self._changing() as tokens:
+            now = self._now()
             voided = {
                 id: token._replace(revoked=now)
                 for id, token in tokens.items()
                 if token.created < moment and token.state(now) == "active"
             }
             if voided:
-                self._replace({**tokens, **voided})
+                self._save({**tokens, **voided})
             return len(voided)
 
-    def list(self) -> list[dict[str, Any]]:
-        """Every join token, oldest first, those that died lately included."""
-        tokens = self._present()
-        now = self._now()
-        ordered = sorted(tokens.values(), key=lambda token: (token.created, token.id))
-        return [{**token.describe(now), "resources": ["*"]} for token in ordered]
-
-    # --- The file -------------------------------------------------------------------------------
-
-    def _present(self) -> dict[str, JoinToken]:
-        if documents.stamp(self.path) == self._known[1]:
-            return self._known[0]
+    def _current(self) -> dict[str, JoinToken]:
+        tokens, stamp = self._known
         try:
-            return self._read()
+            return tokens if documents.stamp(self.path) == stamp else self._load() or {}
         except SecurityError:
-            # Nobody joins with what cannot be read; who makes the next one is told.
+            # While the file cannot be read nobody joins; making the next token reports why.
             return {}
 
-    def _read(self) -> dict[str, JoinToken]:
-        """The tokens as they are on disk, which is what a change starts from."""
-        stamp = documents.stamp(self.path)
-        try:
-            body = documents.decode(self.path.read_bytes())
-            if body.get("version") != 1:
-                raise ValueError("its version is not 1")
-            tokens = {token.id: token for token in map(from_document, body.get("tokens", ()))}
-        except FileNotFoundError:
-            tokens, stamp = {}, None
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
-        except ValueError as exc:
-            raise TokenInvalidError(
-                f"cannot read the join tokens {self.path}",
-                why=str(exc),
-                remedy="move the file away: the tokens in it are void then, and new ones can be "
-                "made",
-            ) from exc
-        self._known = (tokens, stamp)
-        return tokens
+    def _decode(self, entry: Any) -> JoinToken:
+        return read_record(JoinToken, entry)
 
-    def _replace(self, tokens: dict[str, JoinToken]) -> None:
-        horizon = self._now() - _KEEP_DEAD
-        kept = {id: token for id, token in tokens.items() if token.expires > horizon}
-        body = {"version": 1, "tokens": [token.document() for token in kept.values()]}
-        try:
-            write_durably(self.path, documents.encode(body), mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", self.path, exc) from exc
-        self._known = (kept, documents.stamp(self.path))
+    def _encode(self, tokens: Iterable[JoinToken]) -> dict[str, Any]:
+        entries = [{**token._asdict(), "hash": as_base64(token.hash)} for token in tokens]
+        return {"version": 1, "tokens": entries}
 
 
-NEW_TOKEN = "make one with `novacron token create --role node --ttl 10m` on the authority's node"
-
-
-def _refused(why: str, remedy: str) -> JoinTokenError:
+def _refused(why: str, remedy: str = NEW_TOKEN) -> JoinTokenError:
     return JoinTokenError("the join token is refused", why=why, remedy=remedy)

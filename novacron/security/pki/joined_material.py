@@ -16,24 +16,28 @@ from typing import Any
 from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_durably
 from novacron.record import Record
-from novacron.security.errors import CertificateError, NotAuthorityError, storage_failure
+from novacron.security.errors import CertificateError, NotAuthorityError
 from novacron.security.keys.references import read_secret_file, register
-from novacron.security.pki import roots as trust_roots
-from novacron.security.pki.material import Material, MaterialSource, without_key
+from novacron.security.pki import trust_bundle
+from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.names import MOST_NAMES, canonical_name
+from novacron.security.storage import (
+    read_document,
+    read_file,
+    read_record,
+    write_file,
+)
 
 JOIN_AGAIN = (
     "join again: make a token on the authority's node with `novacron token create --role node "
     "--node-id {node_id}`, then `novacron join HOST:PORT --token …` here; see the runbook "
     "join-refused"
 )
-_DAY = 86400.0
 
 
 class Joined(Record):
-    """What ``joined.json`` says."""
+    """The content of ``joined.json``."""
 
     authority: str
     """Hash of the authority's key that the join token named."""
@@ -62,24 +66,12 @@ def read_joined(directory: DataDirectory) -> Joined | None:
     """
     path = directory.pki / "joined.json"
     try:
-        body = documents.decode(path.read_bytes())
-        return Joined(
-            str(body["authority"]),
-            float(body["since"]),
-            str(body["source"]),
-            tuple(str(name) for name in body["left_out"]),
-            tuple(str(name) for name in body["names"]),
-            str(body["token"]),
-            str(body["peer"]),
-        )
-    except FileNotFoundError:
-        return None
-    except OSError as exc:
-        raise storage_failure("read", path, exc) from exc
-    except (ValueError, KeyError, TypeError) as exc:
+        body = read_document(path)
+        return None if body is None else read_record(Joined, body)
+    except ValueError as exc:
         raise CertificateError(
             f"cannot read {path}",
-            why=str(exc) if isinstance(exc, ValueError) else "a field is missing or wrong",
+            why=str(exc),
             remedy="restore it from a backup, or join again",
         ) from exc
 
@@ -97,8 +89,6 @@ class JoinedMaterial(MaterialSource):
         now: Callable[[], float] = time.time,
     ) -> None:
         super().__init__(directory, settings, node_id, now)
-        self.path = directory.pki / "node.pem"
-        self.authority_path = directory.pki / "ca.pem"
         more = map(canonical_name, joined.names)
         # No more than a request can ask for: what is missing is asked for again at once.
         self.wanted = tuple(dict.fromkeys((*names, *more)))[:MOST_NAMES]
@@ -116,12 +106,8 @@ class JoinedMaterial(MaterialSource):
                 why="it has joined the authority of another node",
                 remedy="ask for a new one with `novacron certificate renew` while the node runs",
             )
-        files = (self.path, self.path, self.authority_path)
         data, ca_data = self._read(self.path), self._read(self.authority_path)
-        digest, trusted = self._digest(data, ca_data), (ca_data, without_key(data))
-        found = self._recorded(files, digest, trusted)
-        if found is None or not found.not_before <= self.now() < found.not_after:
-            found = self._examine(files, digest, trusted, data)
+        found = self._recorded(data, ca_data) or self._examine(data, ca_data)
         if self.now() > found.not_after - self._window(found) / 2:
             # Half of the time to renew it has passed, and nobody would.
             self.warnings.append(
@@ -143,51 +129,39 @@ class JoinedMaterial(MaterialSource):
         return min(self.renew_before, (material.not_after - material.not_before) / 3)
 
     def _read(self, path: Path) -> bytes:
-        try:
-            return path.read_bytes()
-        except FileNotFoundError as exc:
+        if (data := read_file(path)) is None:
             raise CertificateError(
                 f"cannot find {path}",
                 why="this node has joined a cluster, and the file it got then is gone",
                 remedy="restore it from a backup, or " + JOIN_AGAIN.format(node_id=self.node_id),
-            ) from exc
-        except OSError as exc:
-            raise storage_failure("read", path, exc) from exc
+            )
+        return data
 
-    def _examine(
-        self,
-        files: tuple[Path, Path, Path],
-        digest: str,
-        trusted: tuple[bytes, bytes],
-        data: bytes,
-    ) -> Material:
+    def _trusted(self, ca_data: bytes = b"") -> tuple[list[Any], trust_bundle.TrustBundle | None]:
+        """The authorities' certificates and the trust bundle in *ca_data*, by default in the file."""
+        from novacron.security.pki.inspection import load_certificates
+
+        ca_data, where = ca_data or self._read(self.authority_path), str(self.authority_path)
+        return load_certificates(ca_data, where), trust_bundle.read(ca_data, where)
+
+    def _examine(self, data: bytes, ca_data: bytes) -> Material:
         from novacron.security.pki.inspection import load_certificates
 
         read_secret_file(self.path, key="system.data_dir")  # refuses a key that others can read
-        roots = load_certificates(trusted[0], str(self.authority_path), "")
+        roots, bundle = self._trusted(ca_data)
         try:
-            certificate = check_granted(data, data, roots, self.node_id, str(self.path), self.now())
+            check_granted(data, data, roots, self.node_id, str(self.path), self.now())
         except CertificateError as exc:
-            raise CertificateError(
-                exc.what,
-                why=exc.why + self._replaced(trusted[0], data, roots),
-                remedy=JOIN_AGAIN.format(node_id=self.node_id),
-            ) from exc
+            why, issuer = exc.why, load_certificates(data, str(self.path))[0].issuer
+            if bundle is not None and bundle.former and issuer == roots[0].subject:
+                why += (
+                    f": the cluster's authority was replaced, by {documents.to_text(bundle.made)}, "
+                    "before this node had a certificate of the new one"
+                )
+            remedy = JOIN_AGAIN.format(node_id=self.node_id)
+            raise CertificateError(exc.what, why=why, remedy=remedy) from exc
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
-        return self._record(files, digest, trusted, certificate, roots)
-
-    def _replaced(self, ca_data: bytes, data: bytes, roots: Sequence[Any]) -> str:
-        """What to add where the certificate is of an authority whose key was replaced since."""
-        from novacron.security.pki import inspection
-
-        document = trust_roots.read(ca_data, str(self.authority_path))
-        certificate = inspection.load_certificates(data, str(self.path), "")[0]
-        if document is None or not document.former or certificate.issuer != roots[0].subject:
-            return ""
-        return (
-            f": the cluster's authority was replaced, by {documents.to_text(document.made)}, before "
-            "this node had a certificate of the new one"
-        )
+        return self._record(data, ca_data)
 
     def install(self, key: bytes, certificate: bytes) -> None:
         """Replace the node's key and certificate (PEM), which were just granted, durably.
@@ -196,34 +170,23 @@ class JoinedMaterial(MaterialSource):
           CertificateError, ClockSetBackError: they do not fit; what was there stays.
           StorageFailedError: the disk refuses; what was there stays.
         """
-        from novacron.security.pki.inspection import (
-            as_pem,
-            is_handover,
-            issued_by,
-            load_certificates,
-        )
+        from novacron.security.pki.inspection import as_pem, is_handover, issued_by
 
-        ca_data, where = self._read(self.authority_path), "the new certificate"
-        roots = load_certificates(ca_data, str(self.authority_path), "")
-        granted = check_granted(certificate, key, roots, self.node_id, where, self.now())
+        (roots, bundle), where = self._trusted(), "the new certificate"
+        granted, *chain = check_granted(certificate, key, roots, self.node_id, where, self.now())
         # The authority before may be gone, which has signed it: then the list of authorities, that was
         # signed by all of them, has it. A false one would have old peers refuse this node.
-        document = trust_roots.read(ca_data, str(self.authority_path))
-        handover = document.handover.encode() if document is not None else b""
+        handover = bundle.handover.encode() if bundle is not None else b""
         shown = [
             each
-            for each in load_certificates(certificate, where, "")[1:]
+            for each in chain
             if is_handover(each)
             and (as_pem(each) == handover or issued_by(each, roots, (), self.now()))
         ]
         register(key)
-        try:
-            # What was understood, written anew, and not what a peer has sent: a text may hold more,
-            # that the checks pass over and TLS does not.
-            data = b"".join(map(as_pem, (granted, *shown)))
-            write_durably(self.path, key + data, mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", self.path, exc) from exc
+        # Written from the parsed certificates, not from the peer's text: that may hold more, which
+        # the checks pass over and TLS does not.
+        write_file(self.path, key + b"".join(map(as_pem, (granted, *shown))))
 
     def leave_out(self, names: Sequence[str]) -> None:
         """Remember that *names* are another node's, so that they are not asked for again and again.
@@ -232,38 +195,27 @@ class JoinedMaterial(MaterialSource):
           StorageFailedError: the disk refuses.
         """
         joined = self.joined._replace(left_out=tuple(names))
-        path = self.directory.pki / "joined.json"
-        try:
-            write_durably(path, joined.encode(), mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", path, exc) from exc
+        write_file(self.directory.pki / "joined.json", joined.encode())
         self.joined = joined
 
     def install_roots(self, data: bytes) -> bool:
-        """Take over which authorities are trusted from the signed document in *data*, durably, if it
+        """Take over which authorities are trusted from the signed bundle in *data*, durably, if it
         is newer than the present one; returns whether it was.
 
         Raises:
-          RootsError: it is not to be believed; what was there stays.
+          TrustBundleError: it is not to be believed; what was there stays.
           CertificateError, StorageFailedError: as :meth:`install`.
         """
-        from novacron.security.pki.inspection import load_certificates
-
-        where = str(self.authority_path)
-        before = self._read(self.authority_path)
-        present = trust_roots.read(before, where)
-        offered = trust_roots.check(data, load_certificates(before, where, ""), self.now())
+        roots, present = self._trusted()
+        offered = trust_bundle.check(data, roots, self.now())
         if present is not None and offered.number <= present.number:
             return False
-        try:
-            write_durably(self.authority_path, offered.bundle(), mode=0o644)
-        except OSError as exc:
-            raise storage_failure("write", self.authority_path, exc) from exc
+        write_file(self.authority_path, offered.pem(), mode=0o644)
         return True
 
     def install_authority(self, data: bytes) -> bool:
         """Take over a renewed certificate of the authority (PEM): the same key, a later end. Returns
-        whether it is one. Once there is a document that lists the authorities, that alone counts.
+        whether it is one. Once there is a bundle that lists the authorities, that alone counts.
 
         Raises:
           CertificateError, StorageFailedError: as :meth:`install`.
@@ -271,13 +223,9 @@ class JoinedMaterial(MaterialSource):
         from novacron.security.pki import inspection
 
         where = "the authority's new certificate"
-        present = inspection.load_certificates(
-            self._read(self.authority_path), str(self.authority_path), ""
-        )
-        offered = inspection.load_certificates(data, where, "")
-        if trust_roots.read(self._read(self.authority_path)) is not None:
-            return False
-        if len(offered) != 1 or len(present) != 1 or offered[0] == present[0]:
+        present, bundle = self._trusted()
+        offered = inspection.load_certificates(data, where)
+        if bundle is not None or len(offered) != 1 or len(present) != 1 or offered[0] == present[0]:
             return False
         new, old = offered[0], present[0]
         same_key = inspection.key_hash(new.public_key()) == inspection.key_hash(old.public_key())
@@ -290,20 +238,14 @@ class JoinedMaterial(MaterialSource):
         inspection.check_chain([new], [new], where, "", self.now())
         if new.not_valid_after_utc <= old.not_valid_after_utc:
             return False
-        try:
-            write_durably(self.authority_path, inspection.as_pem(new), mode=0o644)
-        except OSError as exc:
-            raise storage_failure("write", self.authority_path, exc) from exc
+        write_file(self.authority_path, inspection.as_pem(new), mode=0o644)
         return True
-
-    def close(self) -> None:
-        """Nothing stays open."""
 
 
 def check_granted(
     certificate: bytes, key: bytes, roots: Sequence[Any], node_id: str, where: str, now: float
-) -> Any:
-    """The certificate in the PEM text, once it was found to be one for *node_id* and the private
+) -> list[Any]:
+    """The chain in the PEM text, once its first certificate was found to be one for *node_id* and the private
     *key*, issued by one of *roots*.
 
     Raises:
@@ -311,10 +253,10 @@ def check_granted(
     """
     from novacron.security.pki import inspection
 
-    chain = inspection.load_certificates(certificate, where, "")
+    chain = inspection.load_certificates(certificate, where)
     private_key = inspection.load_private_key(key, where, "")
     inspection.check_dates(chain[0], where, "", now)
     inspection.check_key(chain[0], private_key, where, "")
     inspection.check_name(chain[0], node_id, where, "")
     inspection.check_chain(chain, roots, where, "", now)
-    return chain[0]
+    return chain

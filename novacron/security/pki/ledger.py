@@ -1,4 +1,4 @@
-"""Which certificates an authority has issued to other nodes, and taken back: ``pki/issued.json``.
+"""The ledger of the certificates that an authority has issued and revoked: ``pki/issued.json``.
 
 By it a node's id stays one node's, a repeated request gets the certificate it got before, and what
 was issued can be revoked. The node's own certificate is not in it: that is in its own file.
@@ -9,14 +9,18 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, Self
+from typing import Any
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_durably
 from novacron.record import Record
-from novacron.security.errors import CertificateError, storage_failure
-from novacron.security.filelock import held
+from novacron.security.errors import CertificateError
+from novacron.security.storage import (
+    held,
+    read_document,
+    read_record,
+    write_document,
+)
 
 KEEP_EXPIRED = 30 * 86400.0
 """Seconds an entry outlives its certificate, so that an operator still finds it."""
@@ -71,29 +75,6 @@ class Issued(Record):
             "reason": self.reason or None,
         }
 
-    @classmethod
-    def from_document(cls, entry: Any) -> Self:
-        """
-        Raises:
-          ValueError: a field is missing or wrong.
-        """
-        try:
-            return cls(
-                str(entry["serial"]),
-                str(entry["node_id"]),
-                str(entry["key"]),
-                tuple(str(name) for name in entry["names"]),
-                float(entry["issued"]),
-                float(entry["not_after"]),
-                str(entry["certificate"]),
-                None if entry["token"] is None else str(entry["token"]),
-                None if entry["revoked"] is None else float(entry["revoked"]),
-                str(entry["reason"]),
-                str(entry.get("authority", "")),
-            )
-        except (KeyError, TypeError) as exc:
-            raise ValueError("a field is missing or wrong") from exc
-
 
 class Ledger:
     """Every method blocks on the disk."""
@@ -105,7 +86,7 @@ class Ledger:
 
     @contextlib.contextmanager
     def changing(self) -> Iterator[list[Issued]]:
-        """What is on disk, with nobody else changing it meanwhile; hand changes to :meth:`write`.
+        """Lock the ledger and yield its entries; hand changes to :meth:`write`.
 
         Raises as :meth:`read`, and LockedError.
         """
@@ -120,15 +101,10 @@ class Ledger:
           StorageFailedError: it cannot be read.
         """
         try:
-            body = documents.decode(self.path.read_bytes())
-            if body.get("version") != 1:
-                raise ValueError("its version is not 1")
-            return [Issued.from_document(entry) for entry in body.get("issued", ())]
-        except FileNotFoundError:
-            return []
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
-        except ValueError as exc:
+            entries = (read_document(self.path, 1) or {}).get("issued", ())
+            # Older releases did not note the authority.
+            return [read_record(Issued, {"authority": "", **entry}) for entry in entries]
+        except (ValueError, TypeError) as exc:
             # Going on without would give a node's id away a second time.
             raise CertificateError(
                 f"cannot read the list of issued certificates {self.path}",
@@ -143,11 +119,5 @@ class Ledger:
           StorageFailedError: it is as it was.
         """
         horizon = self._now() - KEEP_EXPIRED
-        body = {
-            "version": 1,
-            "issued": [entry._asdict() for entry in entries if entry.not_after > horizon],
-        }
-        try:
-            write_durably(self.path, documents.encode(body), mode=0o600)
-        except OSError as exc:
-            raise storage_failure("write", self.path, exc) from exc
+        kept = [entry._asdict() for entry in entries if entry.not_after > horizon]
+        write_document(self.path, {"version": 1, "issued": kept})

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
@@ -20,81 +20,51 @@ from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
-from novacron.security.errors import storage_failure
-from novacron.security.pki.roots import Roots
-from novacron.security.pki.roots import read as read_roots
+from novacron.record import Record
+from novacron.security.pki.trust_bundle import TrustBundle
+from novacron.security.pki.trust_bundle import read as read_bundle
+from novacron.security.storage import (
+    disk_errors,
+    read_record,
+)
 
 _DAY = 86400.0
+_TIMES = ("not_before", "not_after", "ca_not_after")
 
 
-class Material:
-    """Checked files, and what the certificate says."""
+class Material(Record):
+    """Checked files, and what the certificate says. Times are seconds since the epoch."""
 
-    __slots__ = (
-        "authorities",
-        "authority",
-        "ca_not_after",
-        "certificate",
-        "digest",
-        "document",
-        "issuer",
-        "names",
-        "node_id",
-        "not_after",
-        "not_before",
-        "private_key",
-        "serial",
-        "trusted",
-    )
-
-    def __init__(
-        self,
-        files: tuple[Path, Path, Path],
-        digest: str,
-        node_id: str,
-        serial: str,
-        validity: tuple[float, float, float],
-        names: Sequence[str],
-        trusted: tuple[bytes, bytes],
-        authorities: Sequence[str],
-        issuer: str,
-    ) -> None:
-        self.certificate, self.private_key, self.authority = files
-        self.digest = digest
-        self.node_id = node_id
-        self.serial = serial
-        self.not_before, self.not_after, self.ca_not_after = validity
-        """Seconds since the epoch."""
-        self.names = tuple(names)
-        self.trusted = trusted
-        """The authority's and the node's certificates as they were checked, without the key: what
-        a file is replaced with does not count before it was checked, too."""
-        self.authorities = tuple(authorities)
-        """SHA-256 of the public key of each trusted root, the one that issued first; see
-        :func:`novacron.security.pki.inspection.key_hash`."""
-        self.issuer = issuer
-        """The same of what has issued the certificate."""
-        self.document: Roots | None = read_roots(trusted[0], str(self.authority))
-        """What says which roots are trusted; None in a cluster whose authority was never replaced."""
+    certificate: Path
+    private_key: Path
+    authority: Path
+    node_id: str
+    trusted: tuple[bytes, bytes]
+    """The authority's and the node's certificates as they were checked, without the key: a file that
+    is replaced does not count before it was checked, too."""
+    bundle: TrustBundle | None
+    """None in a cluster whose authority was never replaced."""
+    digest: str
+    serial: str
+    not_before: float
+    not_after: float
+    ca_not_after: float
+    names: tuple[str, ...]
+    authorities: tuple[str, ...]
+    """The hash of each trusted root's key, the one that issues first."""
+    issuer: str
+    """The hash of the key that has issued the certificate."""
 
     @property
     def roots_number(self) -> int:
-        """Of :attr:`document`; 0 for none."""
-        return self.document.number if self.document is not None else 0
-
-    def __repr__(self) -> str:
-        return f"Material({self.certificate}, serial {self.serial})"
+        """The number of the trust bundle; 0 for none."""
+        return self.bundle.number if self.bundle is not None else 0
 
 
 class MaterialSource(ABC):
     """Where the material comes from. Every method blocks: call it in a worker thread."""
 
     kind: ClassVar[Literal["own", "outside", "joined"]]
-
-    @property
-    def own(self) -> bool:
-        """Whether this node issues its certificate itself."""
-        return self.kind == "own"
 
     def __init__(
         self,
@@ -107,6 +77,9 @@ class MaterialSource(ABC):
         self.settings = settings
         self.node_id = node_id
         self.now = now
+        self.path = Path(settings.certificate or directory.pki / "node.pem")
+        self.authority_path = Path(settings.ca_certificate or directory.pki / "ca.pem")
+        self._record_path = directory.pki / "verified.json"
         self.renew_before = settings.renew_before_days * _DAY
         self.warnings: list[str] = []
         """Sentences for the operator that :meth:`material` has added."""
@@ -115,15 +88,10 @@ class MaterialSource(ABC):
     def material(self, *, force: bool = False) -> Material:
         """Usable material; with *force*, newly issued where that is possible."""
 
-    @abstractmethod
-    def close(self) -> None:
-        """Release what :meth:`material` has opened."""
+    def close(self) -> None:  # noqa: B027
+        """Release what :meth:`material` has opened; most sources open nothing."""
 
     # --- The record of what was checked ---------------------------------------------------------
-
-    @property
-    def _record_path(self) -> Path:
-        return self.directory.pki / "verified.json"
 
     def _digest(self, *parts: bytes) -> str:
         sum = hashlib.sha256()
@@ -132,84 +100,53 @@ class MaterialSource(ABC):
             sum.update(part)
         return sum.hexdigest()
 
-    def _recorded(
-        self, files: tuple[Path, Path, Path], digest: str, trusted: tuple[bytes, bytes]
-    ) -> Material | None:
-        """What an earlier check of the same bytes has found; None when there was none."""
+    def _recorded(self, data: bytes, ca_data: bytes, *key: bytes) -> Material | None:
+        """The result of an earlier check of the same bytes, if the certificate is valid now."""
         try:
             body = documents.decode(self._record_path.read_bytes())
-            if body["digest"] != digest:
+            if body["digest"] != self._digest(data, ca_data, *key):
                 return None
-            validity = (
-                documents.from_text(body["not_before"]),
-                documents.from_text(body["not_after"]),
-                documents.from_text(body["ca_not_after"]),
-            )
-            return Material(
-                files,
-                digest,
-                self.node_id,
-                str(body["serial"]),
-                validity,
-                body["names"],
-                trusted,
-                # A record from before there was this is as good as none.
-                [str(hash) for hash in body["authorities"]],
-                str(body["issuer"]),
-            )
-        except (OSError, ValueError, KeyError, TypeError):
-            # Lost or damaged: checked and written anew, nothing depends on it.
+            found = self._material(body, data, ca_data)
+        except (OSError, ValueError, KeyError):
+            # Lost, damaged or of an older release: the files are checked and recorded anew.
             return None
+        return found if found.not_before <= self.now() < found.not_after else None
 
-    def _record(
-        self,
-        files: tuple[Path, Path, Path],
-        digest: str,
-        trusted: tuple[bytes, bytes],
-        certificate: Any,
-        roots: Sequence[Any],
-    ) -> Material:
-        from novacron.security.pki.inspection import (
-            host_names,
-            issuer_of,
-            key_hash,
-            load_certificates,
-        )
+    def _record(self, data: bytes, ca_data: bytes, *key: bytes) -> Material:
+        """Remember that these bytes have passed every check."""
+        from novacron.security.pki import inspection
 
-        chain = load_certificates(trusted[1], str(files[0]), "")
-        issuer = issuer_of(certificate, roots, chain[1:], self.now())
-        material = Material(
-            files,
-            digest,
-            self.node_id,
-            f"{certificate.serial_number:x}",
-            (
-                certificate.not_valid_before_utc.timestamp(),
-                certificate.not_valid_after_utc.timestamp(),
-                roots[0].not_valid_after_utc.timestamp(),
-            ),
-            host_names(certificate),
-            trusted,
-            tuple(dict.fromkeys(key_hash(root.public_key()) for root in roots)),
-            key_hash(issuer.public_key()) if issuer is not None else "",
-        )
+        own, *chain = inspection.load_certificates(without_key(data), str(self.path))
+        roots = inspection.load_certificates(ca_data, str(self.authority_path))
+        times = (*inspection.validity(own), inspection.validity(roots[0])[1])
         body = {
             "version": 1,
-            "digest": digest,
-            "serial": material.serial,
-            "not_before": documents.to_text(material.not_before),
-            "not_after": documents.to_text(material.not_after),
-            "ca_not_after": documents.to_text(material.ca_not_after),
-            "names": list(material.names),
-            "authorities": list(material.authorities),
-            "issuer": material.issuer,
+            "digest": self._digest(data, ca_data, *key),
+            "serial": f"{own.serial_number:x}",
+            **dict(zip(_TIMES, map(documents.to_text, times), strict=True)),
+            "names": inspection.host_names(own),
+            "authorities": list(dict.fromkeys(map(inspection.authority_hash, roots))),
+            "issuer": inspection.authority_hash(
+                inspection.issuer_of(own, roots, chain, self.now())
+            ),
         }
-        try:
+        material = self._material(body, data, ca_data)
+        with disk_errors("write", self._record_path):
             # Worth no wait for the disk: lost in a power cut, it is found out once more.
             write_atomically(self._record_path, documents.encode(body))
-        except OSError as exc:
-            raise storage_failure("write", self._record_path, exc) from exc
         return material
+
+    def _material(self, body: dict[str, Any], data: bytes, ca_data: bytes) -> Material:
+        return read_record(
+            Material,
+            body | {name: documents.from_text(body[name]) for name in _TIMES},
+            certificate=self.path,
+            private_key=self.path,
+            authority=self.authority_path,
+            node_id=self.node_id,
+            trusted=(ca_data, without_key(data)),
+            bundle=read_bundle(ca_data, str(self.authority_path)),
+        )
 
 
 def without_key(data: bytes) -> bytes:

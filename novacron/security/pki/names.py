@@ -5,11 +5,13 @@ from __future__ import annotations
 import ipaddress
 import socket
 
+from novacron.address import host_of, is_wildcard
+
 MOST_NAMES = 16
 """Of one certificate that another node's authority issues."""
 
-_LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_EVERYWHERE = ("0.0.0.0", "::")
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
+"""Names that every node may have: each means itself by them."""
 
 
 def certificate_names(*addresses: str | None) -> tuple[str, ...]:
@@ -18,12 +20,12 @@ def certificate_names(*addresses: str | None) -> tuple[str, ...]:
     Loopback is always among them: who is on the machine may use it. The address of all interfaces
     stands for the host name, since which addresses a machine has changes while the node runs.
     """
-    names = list(_LOOPBACK)
+    names = list(LOOPBACK)
     for address in addresses:
         if not address:
             continue
-        name = canonical_name(_host(address))
-        names.append(socket.gethostname().lower() if name in _EVERYWHERE else name)
+        name = canonical_name(host_of(address))
+        names.append(socket.gethostname().lower() if is_wildcard(name) else name)
     return tuple(dict.fromkeys(name for name in names if is_usable(name)))
 
 
@@ -39,14 +41,6 @@ def canonical_name(text: str) -> str:
         mapped = address.ipv4_mapped
         return str(mapped if mapped is not None else ipaddress.IPv6Address(int(address)))
     return str(address)
-
-
-def _host(address: str) -> str:
-    if address.startswith("["):
-        return address[1:].partition("]")[0]
-    if address.count(":") == 1:
-        return address.partition(":")[0]
-    return address
 
 
 def is_usable(name: str) -> bool:

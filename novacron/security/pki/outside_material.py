@@ -3,78 +3,43 @@
 from __future__ import annotations
 
 import os
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from novacron import documents
-from novacron.config.schema import SecuritySettings
-from novacron.data_directory import DataDirectory
 from novacron.security.errors import CertificateError
 from novacron.security.keys.references import read_secret, secret_path
-from novacron.security.pki.material import Material, MaterialSource, without_key
+from novacron.security.pki.material import Material, MaterialSource
 from novacron.text import as_utf8
-
-if TYPE_CHECKING:
-    from cryptography import x509
 
 
 class OutsideMaterial(MaterialSource):
     """Files named by ``ca_certificate``, ``certificate`` and ``private_key``."""
 
     kind = "outside"
-
-    def __init__(
-        self,
-        directory: DataDirectory,
-        settings: SecuritySettings,
-        node_id: str,
-        now: Callable[[], float] = time.time,
-    ) -> None:
-        super().__init__(directory, settings, node_id, now)
-        self._descriptor = -1
-        self._descriptor_digest = ""
+    _descriptor = -1
+    _descriptor_digest = ""
 
     def material(self, *, force: bool = False) -> Material:
-        certificate, authority, reference = self._configured()
-        data = _read(certificate, "security.certificate")
-        ca_data = _read(authority, "security.ca_certificate")
-        key_data = read_secret(reference, key="security.private_key")
-        digest = self._digest(data, ca_data, key_data)
-        files = (certificate, certificate, authority)
-        found = self._recorded(files, digest, (ca_data, without_key(data)))
-        if found is None or not found.not_before <= self.now() < found.not_after:
-            found = self._examine(certificate, authority, (data, ca_data, key_data), digest)
-        found.private_key = self._key_path(reference, key_data, digest)
+        files = self._read_files()
+        found = self._recorded(*files)
+        if found is None:
+            self._examine(*files)
+            found = self._record(*files)
         if self.now() > found.not_after - self.renew_before:
             self.warnings.append(
-                f"The certificate {certificate} expires at {documents.to_text(found.not_after)}; "
+                f"The certificate {self.path} expires at {documents.to_text(found.not_after)}; "
                 "replace the file, the node takes the new one without a restart."
             )
-        return found
+        key_path = self._key_path(self.settings.private_key or "", files[2], found.digest)
+        return found._replace(private_key=key_path)
 
     def check(self) -> None:
-        """Whether :meth:`material` would be usable. Changes nothing.
+        """Raise what :meth:`material` would raise, and change nothing."""
+        self._examine(*self._read_files())
 
-        Raises as :meth:`material`.
-        """
-        certificate, authority, reference = self._configured()
-        data = _read(certificate, "security.certificate")
-        ca_data = _read(authority, "security.ca_certificate")
-        self._inspect(
-            certificate,
-            authority,
-            (data, ca_data, read_secret(reference, key="security.private_key")),
-        )
-
-    def _configured(self) -> tuple[Path, Path, str]:
-        settings = self.settings
+    def _read_files(self) -> tuple[bytes, bytes, bytes]:
         names = ("ca_certificate", "certificate", "private_key")
-        missing = [name for name in names if not getattr(settings, name)]
-        if missing or not (
-            settings.certificate and settings.ca_certificate and settings.private_key
-        ):
+        if missing := [name for name in names if not getattr(self.settings, name)]:
             raise CertificateError(
                 "cannot use certificates from outside",
                 why=f"of the three settings they need, {' and '.join(missing)} "
@@ -82,36 +47,30 @@ class OutsideMaterial(MaterialSource):
                 remedy="set all three, or none for the node's own authority",
                 key=f"security.{missing[0]}",
             )
-        return Path(settings.certificate), Path(settings.ca_certificate), settings.private_key
+        return (
+            _read(self.path, "security.certificate"),
+            _read(self.authority_path, "security.ca_certificate"),
+            read_secret(self.settings.private_key or "", key="security.private_key"),
+        )
 
-    def _examine(
-        self, certificate: Path, authority: Path, data: tuple[bytes, bytes, bytes], digest: str
-    ) -> Material:
-        own, roots = self._inspect(certificate, authority, data)
-        files = (certificate, certificate, authority)
-        return self._record(files, digest, (data[1], without_key(data[0])), own, roots)
-
-    def _inspect(
-        self, certificate: Path, authority: Path, data: tuple[bytes, bytes, bytes]
-    ) -> tuple[x509.Certificate, list[x509.Certificate]]:
-        """The node's certificate and the authorities in *data*, if they fit each other and the node."""
+    def _examine(self, data: bytes, ca_data: bytes, key_data: bytes) -> None:
+        """Raise unless certificate, authorities and key fit each other and the node."""
         from novacron.security.pki import inspection
 
-        where, key = str(certificate), "security.certificate"
-        roots = inspection.load_certificates(data[1], str(authority), "security.ca_certificate")
-        chain = inspection.load_certificates(data[0], where, key)
+        where, authority, key = str(self.path), str(self.authority_path), "security.certificate"
+        roots = inspection.load_certificates(ca_data, authority, "security.ca_certificate")
+        chain = inspection.load_certificates(data, where, key)
         private_key = inspection.load_private_key(
-            data[2], self.settings.private_key or "", "security.private_key"
+            key_data, self.settings.private_key or "", "security.private_key"
         )
         now = self.now()
         inspection.check_dates(chain[0], where, key, now)
         inspection.check_purposes(chain, where, key)
         inspection.check_key(chain[0], private_key, where, "security.private_key")
         for root in roots:
-            inspection.check_dates(root, str(authority), "security.ca_certificate", now)
+            inspection.check_dates(root, authority, "security.ca_certificate", now)
         inspection.check_chain(chain, roots, where, "security.ca_certificate", now)
         inspection.check_name(chain[0], self.node_id, where, key)
-        return chain[0], roots
 
     def _key_path(self, reference: str, data: bytes, digest: str) -> Path:
         if not reference.startswith("env:"):

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_durably
-from novacron.security.errors import CertificateError, ClockSetBackError, storage_failure
+from novacron.security.errors import CertificateError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.references import read_secret_file, register
-from novacron.security.pki.authority import Authority
-from novacron.security.pki.material import Material, MaterialSource, without_key
+from novacron.security.pki.material import Material, MaterialSource
+from novacron.security.pki.trust_bundle import TrustBundle, own_chain
+from novacron.security.storage import (
+    disk_errors,
+    write_file,
+)
 
 _DAY = 86400.0
 
@@ -35,8 +38,7 @@ class OwnMaterial(MaterialSource):
         now: Callable[[], float] = time.time,
     ) -> None:
         super().__init__(directory, settings, node_id, now)
-        self.path = directory.pki / "node.pem"
-        self.authority = Authority(directory, keyring, settings.ca_days)
+        self._keyring = keyring
         self.wanted = tuple(names)
         # A window as long as the validity itself would renew at every look.
         self.renew_before = min(
@@ -44,67 +46,40 @@ class OwnMaterial(MaterialSource):
             settings.certificate_days * _DAY / 3,
             settings.ca_days * _DAY / 3,
         )
-        self._backdate = settings.clock_tolerance
 
     def material(self, *, force: bool = False) -> Material:
-        files = (self.path, self.path, self.authority.path)
         now = self.now()
-        if not force:
-            data, ca_data = self._present()
-            found = self._recorded(files, self._digest(data, ca_data), (ca_data, without_key(data)))
+        # What a missing or unreadable file means is found out by the examination.
+        with contextlib.suppress(OSError):
+            data = self.path.read_bytes()
+            found = None if force else self._recorded(data, self.authority_path.read_bytes())
             if (
                 found is not None
-                and found.not_before <= now
-                and now < found.not_after - self.renew_before
-                and now < found.ca_not_after - self.renew_before
+                and now < min(found.not_after, found.ca_not_after) - self.renew_before
                 and set(self.wanted) <= set(found.names)
                 and found.issuer == found.authorities[0]
-                and data.endswith(self._chain(found, now))
+                and data.endswith(own_chain(found.bundle, now))
             ):
                 return found
-        return self._examine(files, now, force)
+        return self._examine(now, force)
 
-    def _chain(self, found: Material, now: float) -> bytes:
-        # Without a document there is no chain; only with one is the file read once more.
-        return self.authority.chain(now).encode() if found.document is not None else b""
-
-    def _present(self) -> tuple[bytes, bytes]:
-        try:
-            return self.path.read_bytes(), self.authority.path.read_bytes()
-        except OSError:
-            # Missing or unreadable: what that means is found out by the examination.
-            return b"", b""
-
-    def _examine(self, files: tuple[Path, Path, Path], now: float, force: bool) -> Material:
+    def _examine(self, now: float, force: bool) -> Material:
+        from novacron.security.pki.authority import Authority
         from novacron.security.pki.inspection import load_certificates
 
-        ca_data = self.authority.ensure(
-            self.node_id, now, self.renew_before, self._backdate, force=force
-        )
-        roots = load_certificates(ca_data, str(self.authority.path), "security.ca_days")
-        try:
+        authority = Authority(self.directory, self._keyring, self.settings.ca_days)
+        days, backdate = self.settings.certificate_days, self.settings.clock_tolerance
+        ca_data = authority.ensure(self.node_id, now, self.renew_before, backdate, force=force)
+        roots = load_certificates(ca_data, str(authority.path), "security.ca_days")
+        with disk_errors("read", self.path):
             data = read_secret_file(self.path, key="system.data_dir") if self.path.exists() else b""
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
-        if not data or force or not self._usable(data, roots, now):
-            data = self.authority.issue(
-                self.node_id, self.wanted, self.settings.certificate_days, now, self._backdate
-            )
-            try:
-                write_durably(self.path, data, mode=0o600)
-            except OSError as exc:
-                raise storage_failure("write", self.path, exc) from exc
+        if not data or force or not self._usable(data, roots, authority.bundle(), now):
+            data = authority.issue(self.node_id, self.wanted, days, now, backdate)
+            write_file(self.path, data)
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
-        certificate = load_certificates(data, str(self.path), "")[0]
-        return self._record(
-            files,
-            self._digest(data, ca_data),
-            (ca_data, without_key(data)),
-            certificate,
-            roots,
-        )
+        return self._record(data, ca_data)
 
-    def _usable(self, data: bytes, roots: Any, now: float) -> bool:
+    def _usable(self, data: bytes, roots: Any, bundle: TrustBundle | None, now: float) -> bool:
         """Whether the certificate on disk stays in use; False has another one issued.
 
         Raises:
@@ -114,7 +89,7 @@ class OwnMaterial(MaterialSource):
 
         where = str(self.path)
         try:
-            chain = inspection.load_certificates(data, where, "")
+            chain = inspection.load_certificates(data, where)
             private_key = inspection.load_private_key(data, where, "")
         except CertificateError as exc:
             aside = self.directory.quarantine(self.path)
@@ -123,17 +98,16 @@ class OwnMaterial(MaterialSource):
                 "one was issued."
             )
             return False
-        chosen = self.authority.chain(now).encode()
+        chosen = own_chain(bundle, now)
         try:
             if now < chain[0].not_valid_before_utc.timestamp():
                 inspection.check_dates(chain[0], where, "", now)
             inspection.check_key(chain[0], private_key, where, "")
             inspection.check_name(chain[0], self.node_id, where, "")
-            if self._of_a_former_authority(chain[0], roots, now):
-                return False
+            replaced = bundle is not None and bundle.former and chain[0].issuer == roots[0].subject
+            if replaced and not inspection.issued_by(chain[0], roots, (), now):
+                return False  # issued before the authority's key was replaced, which kept the name
             inspection.check_chain(chain, roots, where, "", now)
-        except ClockSetBackError:
-            raise
         except CertificateError as exc:
             raise CertificateError(
                 exc.what,
@@ -152,18 +126,3 @@ class OwnMaterial(MaterialSource):
             # One from before nodes could join does not say that this node holds the authority.
             and inspection.holds_authority(chain[0])
         )
-
-    def _of_a_former_authority(self, certificate: Any, roots: Any, now: float) -> bool:
-        """Whether it was issued before the authority's key was replaced, which left the name."""
-        from novacron.security.pki import inspection
-
-        document = self.authority.document()
-        return (
-            document is not None
-            and bool(document.former)
-            and certificate.issuer == roots[0].subject
-            and not inspection.issued_by(certificate, roots, (), now)
-        )
-
-    def close(self) -> None:
-        """Nothing stays open."""

@@ -10,22 +10,27 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 from novacron.environment.identity import UUID
 from novacron.record import Record
 from novacron.security.errors import RequestRefusedError
-from novacron.security.pki.inspection import NODE_URI, faults, key_hash
+from novacron.security.pki.inspection import (
+    FAULTS,
+    NODE_URI,
+    alternative_names,
+    key_hash,
+    node_subject,
+)
 from novacron.security.pki.names import MOST_NAMES
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
-    from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 MOST_BYTES = 16 * 1024
 """A request with sixteen names has 1 KiB."""
-LOOPBACK = frozenset(("localhost", "127.0.0.1", "::1"))
-"""Names that every node may have: each means itself by them."""
 _HOST = re.compile(
     r"(?=.{1,253}$)(?:[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?\.)*[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 )
@@ -34,7 +39,7 @@ node."""
 
 
 class Request(Record):
-    """What was asked for, checked."""
+    """A request that has passed :func:`check_request`."""
 
     node_id: str
     names: tuple[str, ...]
@@ -46,21 +51,10 @@ def make_request(
     key: CertificateIssuerPrivateKeyTypes, node_id: str, names: Sequence[str]
 ) -> bytes:
     """A request for *key* as PEM; the key itself is not in it."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-
-    alternatives: list[x509.GeneralName] = [x509.UniformResourceIdentifier(NODE_URI + node_id)]
-    for name in names[:MOST_NAMES]:
-        try:
-            alternatives.append(x509.IPAddress(ipaddress.ip_address(name)))
-        except ValueError:
-            alternatives.append(x509.DNSName(name))
     return (
         x509.CertificateSigningRequestBuilder()
-        .subject_name(
-            x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"NovaCron node {node_id}")])
-        )
-        .add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
+        .subject_name(node_subject(node_id))
+        .add_extension(alternative_names([NODE_URI + node_id], names[:MOST_NAMES]), critical=False)
         .sign(key, hashes.SHA256())
         .public_bytes(serialization.Encoding.PEM)
     )
@@ -76,30 +70,25 @@ def check_request(data: bytes) -> Request:
       RequestRefusedError: it is damaged, its signature is not its key's, or it asks for more than
         one node's name and up to sixteen hosts'.
     """
-    from cryptography import x509
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives.asymmetric import ec
-
-    unreadable: tuple[type[Exception], ...] = (InvalidSignature, *faults())
     if len(data) > MOST_BYTES:
-        raise _refused(f"it is larger than {MOST_BYTES} bytes")
+        raise refused(f"it is larger than {MOST_BYTES} bytes")
     try:
         request = x509.load_pem_x509_csr(data)
         key = request.public_key()
         signed = request.is_signature_valid
-    except unreadable as exc:
-        raise _refused("it is no PEM certificate request") from exc
+    except FAULTS as exc:
+        raise refused("it is no PEM certificate request") from exc
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name not in (
         "secp256r1",
         "secp384r1",
     ):
-        raise _refused("its key is not ECDSA on the curve P-256 or P-384")
+        raise refused("its key is not ECDSA on the curve P-256 or P-384")
     if not signed:
-        raise _refused("it is not signed by the key it is for")
+        raise refused("it is not signed by the key it is for")
     try:
         alternatives = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except unreadable as exc:
-        raise _refused("it names nobody") from exc
+    except FAULTS as exc:
+        raise refused("it names nobody") from exc
     uris: list[str] = []
     names: list[str] = []
     for name in alternatives:
@@ -116,18 +105,18 @@ def check_request(data: bytes) -> Request:
             if _is_address(host):
                 # It would become an address in the certificate, and one in another spelling is not
                 # recognised as another node's.
-                raise _refused(f"{host[:80]!r} is an address, and asked for as a host's name")
+                raise refused(f"{host[:80]!r} is an address, and asked for as a host's name")
             names.append(host)
         else:
-            raise _refused("it asks for a name that is neither a host's nor a node's")
+            raise refused("it asks for a name that is neither a host's nor a node's")
     node_id = uris[0].removeprefix(NODE_URI) if len(uris) == 1 else ""
     if not uris or uris[0] == node_id or UUID.fullmatch(node_id) is None:
-        raise _refused(f"it has not exactly one name {NODE_URI}<UUID>")
+        raise refused(f"it has not exactly one name {NODE_URI}<UUID>")
     if len(names) > MOST_NAMES:
-        raise _refused(f"it asks for {len(names)} host names, and {MOST_NAMES} are the most")
+        raise refused(f"it asks for {len(names)} host names, and {MOST_NAMES} are the most")
     for name in names:
         if not _is_address(name) and _HOST.fullmatch(name) is None:
-            raise _refused(f"{name[:80]!r} is no host's name, nor an address")
+            raise refused(f"{name[:80]!r} is no host's name, nor an address")
     return Request(node_id, tuple(dict.fromkeys(names)), key, key_hash(key))
 
 
@@ -139,5 +128,5 @@ def _is_address(name: str) -> bool:
     return True
 
 
-def _refused(why: str) -> RequestRefusedError:
+def refused(why: str) -> RequestRefusedError:
     return RequestRefusedError("the certificate request is refused", why=why)

@@ -1,4 +1,4 @@
-"""Which certificates are not valid any more: ``pki/crl.pem``, a revocation list of X.509 (RFC 5280).
+"""The list of revoked certificates: ``pki/crl.pem``, a CRL of X.509 (RFC 5280).
 
 It is signed by the authority, so that it does not matter which node one has it from. Its number only
 grows: an older list never takes the place of a newer one. ``pki/crl.json`` is what was found in it
@@ -15,18 +15,23 @@ from typing import TYPE_CHECKING, Any, Final
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import write_atomically, write_durably
+from novacron.durable import write_atomically
 from novacron.observe import Gauge
 from novacron.record import Record
-from novacron.security.errors import RevocationListError, storage_failure
-from novacron.security.filelock import held
+from novacron.security.errors import RevocationListError
+from novacron.security.storage import (
+    disk_errors,
+    held,
+    read_file,
+    write_file,
+)
 
 if TYPE_CHECKING:
     from cryptography import x509
 
 MOST_ENTRIES: Final = 8192
 MOST_BYTES: Final = 480 * 1024
-"""Of a list in DER, which has about 40 bytes for each entry: it fits one message between peers."""
+"""The largest list in DER, at about 40 bytes an entry: it fits one message between peers."""
 
 _NUMBER = Gauge(
     "novacron_revocation_list_number",
@@ -65,12 +70,10 @@ def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
       RevocationListError: it is damaged, none of *roots* has signed it, or it is too large.
     """
     from cryptography import x509
-    from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    from novacron.security.pki.inspection import faults
+    from novacron.security.pki.inspection import FAULTS
 
-    unreadable: tuple[type[Exception], ...] = (InvalidSignature, *faults())
     if len(data) > 2 * MOST_BYTES:
         raise _refused("it is too large")
     try:
@@ -80,7 +83,7 @@ def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
         issuer = found.issuer
     except x509.ExtensionNotFound as exc:
         raise _refused("it has no number") from exc
-    except unreadable as exc:
+    except FAULTS as exc:
         raise _refused("it is no PEM revocation list") from exc
     if len(der) > MOST_BYTES or len(found) > MOST_ENTRIES:
         raise _refused(f"it has more than {MOST_ENTRIES} entries")
@@ -92,13 +95,13 @@ def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
         try:
             if found.is_signature_valid(root.public_key()):  # type: ignore[arg-type]
                 break
-        except unreadable:
+        except FAULTS:
             continue
     else:
         raise _refused("it was not signed by the certificate authority this node trusts")
     try:
         entries = {f"{each.serial_number:x}": _entry(each) for each in found}
-    except unreadable as exc:
+    except FAULTS as exc:
         raise _refused("an entry is damaged") from exc
     return RevocationList(number, entries, data)
 
@@ -159,7 +162,7 @@ def list_builder(
 
 
 class Revocations:
-    """What this node goes by. Methods that end in ``_blocking`` belong in a worker thread; the rest
+    """The list in use. Methods that end in ``_blocking`` belong in a worker thread; the rest
     look at what those have found, at any time and from any thread."""
 
     def __init__(self, directory: DataDirectory) -> None:
@@ -172,9 +175,6 @@ class Revocations:
         self._stamp: documents.Stamp | None = None
         self._mutex = threading.Lock()
         self.current = NONE
-
-    def __repr__(self) -> str:
-        return f"Revocations(number {self.current.number}, {len(self.current.entries)} entries)"
 
     def find(self, serial: str) -> Revoked | None:
         """When and why the certificate with the *serial* (hexadecimal) was revoked."""
@@ -237,7 +237,7 @@ class Revocations:
             stamp = documents.stamp(self.path)
             if stamp == self._stamp:
                 return False
-            data = self._read()
+            data = read_file(self.path)
             if not data:
                 # Removed while the node runs: what it knows it goes on knowing.
                 self._stamp = stamp
@@ -267,10 +267,7 @@ class Revocations:
             with self._mutex:
                 if found.number <= self.current.number:
                     return False
-                try:
-                    write_durably(self.path, found.pem, mode=0o644)
-                except OSError as exc:
-                    raise storage_failure("write", self.path, exc) from exc
+                write_file(self.path, found.pem, mode=0o644)
                 self._record(found)
                 self._use(found, documents.stamp(self.path))
                 return True
@@ -279,14 +276,6 @@ class Revocations:
         self.current, self._stamp = found, stamp
         _NUMBER.set(found.number)
         _ENTRIES.set(len(found.entries))
-
-    def _read(self) -> bytes:
-        try:
-            return self.path.read_bytes()
-        except FileNotFoundError:
-            return b""
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
 
     # --- What was found in it -------------------------------------------------------------------
 
@@ -314,10 +303,8 @@ class Revocations:
             "number": found.number,
             "entries": {serial: [each.at, each.reason] for serial, each in found.entries.items()},
         }
-        try:
+        with disk_errors("write", self._record_path):
             write_atomically(self._record_path, documents.encode(body))
-        except OSError as exc:
-            raise storage_failure("write", self._record_path, exc) from exc
 
 
 def _refused(why: str) -> RevocationListError:

@@ -1,6 +1,6 @@
 """Replacing the authority's key, on the node that holds it, step by step.
 
-Where a rotation stands is what the document in ``pki/ca.pem`` says (:mod:`novacron.security.pki.roots`),
+Where a rotation stands is what the bundle in ``pki/ca.pem`` says (:mod:`novacron.security.pki.trust_bundle`),
 and which keys lie beside it; there is no second journal that could say something else. Each step is
 one replacement of that file, with what it needs written before and what it leaves removed after.
 Cut short anywhere, the same command goes on; so does a node that boots in between, whose only
@@ -19,28 +19,23 @@ abort                              the old alone is trusted            ``ca-<has
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from novacron import documents
-from novacron.config.schema import SecuritySettings
-from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably, write_durably
 from novacron.record import Record
-from novacron.security.errors import RotationError, storage_failure
-from novacron.security.filelock import held
-from novacron.security.pki.holdings import Holdings
-from novacron.security.pki.inspection import key_hash, load_certificates
-from novacron.security.pki.roots import BEGUN, ISSUING, MOST_FORMER, SETTLED, Roots
-
-if TYPE_CHECKING:
-    from cryptography import x509
-
-    from novacron.security.pki.issuer import Issuer
-    from novacron.security.pki.join_tokens import JoinTokens
+from novacron.security.errors import RotationError
+from novacron.security.pki.inspection import as_pem, key_hash, load_certificates, new_key
+from novacron.security.pki.issuer import Issuer
+from novacron.security.pki.rotation_status import RotationStatus
+from novacron.security.pki.trust_bundle import BEGUN, ISSUING, MOST_FORMER, SETTLED, TrustBundle
+from novacron.security.storage import (
+    disk_errors,
+    held,
+)
 
 _DAY = 86400.0
 _NEXT = {
@@ -62,7 +57,7 @@ class NodeState(Record):
     """``new`` when it has said something with one, ``issued`` when it was given one and has not,
     ``old``."""
     valid_until: float
-    """Of its newest certificate; seconds since the epoch."""
+    """The end of its newest certificate, in seconds since the epoch."""
     lacks: str
     """What the next step waits for, in words; empty for nothing."""
 
@@ -72,8 +67,8 @@ class NodeState(Record):
 
 class Progress(Record):
     stage: str
-    """``none``, ``beginning``, ``begun``, ``issuing`` or ``finishing``; those in -ing but the second
-    last are steps that were cut short."""
+    """``none``, ``beginning``, ``begun``, ``issuing`` or ``finishing``; ``beginning`` and
+    ``finishing`` mean that a command was cut short."""
     number: int
     cluster: str
     old: str
@@ -108,40 +103,37 @@ class Rotation:
     """Every method blocks, and raises NotAuthorityError where the node holds no authority and
     StorageFailedError where the disk refuses."""
 
-    def __init__(
-        self,
-        directory: DataDirectory,
-        settings: SecuritySettings,
-        issuer: Issuer,
-        tokens: JoinTokens,
-        *,
-        now: Callable[[], float] = time.time,
-    ) -> None:
-        self._settings = settings
+    def __init__(self, issuer: Issuer) -> None:
         self._issuer = issuer
+        self._settings = issuer.settings
         self._authority = issuer.authority
-        self._tokens = tokens
-        self._now = now
-        self.holdings = Holdings(directory)
+        self._now = issuer.now
+        self.status = RotationStatus(issuer.directory)
 
     # --- Where it stands ------------------------------------------------------------------------
 
     def progress(self) -> Progress:
-        document = self._authority.document()
-        roots = [key_hash(root.public_key()) for root in self._authority.certificates()]
+        bundle = self._bundle()
+        roots = self._authority.hashes()
         stage, old, new = "none", roots[0], ""
-        if document is not None and document.stage != SETTLED:
-            stage = document.stage
+        if bundle.stage != SETTLED:
+            stage = bundle.stage
             new, old = roots if stage == ISSUING else reversed(roots)
         elif (left := self._left()) is not None:
             if left == self._authority.successor_path(roots[0]):
-                assert document is not None
-                stage, new, old = "finishing", roots[0], document.former[-1]
+                stage, new, old = "finishing", roots[0], bundle.former[-1]
             else:
                 stage = "beginning"
-        number = document.number if document is not None else 0
-        cluster = document.cluster if document is not None else roots[0]
-        return Progress(stage, number, cluster, old, new, self._nodes(stage, number, new))
+        nodes = self._nodes(stage, bundle.number, new)
+        return Progress(stage, bundle.number, bundle.cluster, old, new, nodes)
+
+    def _bundle(self) -> TrustBundle:
+        """The present trust bundle; before the first rotation, an empty one with the number 0."""
+        authority = self._authority
+        return authority.bundle() or TrustBundle(0, SETTLED, 0.0, authority.hashes()[0], ())
+
+    def _publish(self, stage: str, **changes: Any) -> None:
+        self._authority.publish(self._bundle()._replace(stage=stage, made=self._now(), **changes))
 
     def _left(self) -> Path | None:
         return next(iter(sorted(self._authority.successors())), None)
@@ -149,7 +141,7 @@ class Rotation:
     def _nodes(self, stage: str, number: int, new: str) -> tuple[NodeState, ...]:
         if stage not in (BEGUN, ISSUING):
             return ()
-        now, said = self._now(), self.holdings.read()
+        now, said = self._now(), self.status.read()
         newest = {
             entry.node_id: entry
             for entry in sorted(self._issuer.ledger.read(), key=lambda entry: entry.issued)
@@ -157,9 +149,9 @@ class Rotation:
         }
         found = []
         for node_id, entry in sorted(newest.items()):
-            holding = said.get(node_id)
-            roots = holding.number if holding is not None else None
-            if holding is not None and holding.issuer == new:
+            report = said.get(node_id)
+            roots = report.number if report is not None else None
+            if report is not None and report.issuer == new:
                 certificate = "new"
             else:
                 certificate = "issued" if entry.authority == new else "old"
@@ -197,21 +189,17 @@ class Rotation:
         with self._at("none", "beginning", BEGUN, step=BEGIN) as progress:
             if progress.stage == BEGUN:
                 return progress
-            from cryptography.hazmat.primitives.asymmetric import ec
-
             authority, now = self._authority, self._now()
             left = self._left()
             if left is not None:
                 key = authority.open_key(left)
             else:
-                key = ec.generate_private_key(ec.SECP256R1())
+                key = new_key()
                 authority.write_key(authority.successor_path(key_hash(key.public_key())), key)
-            document = authority.document()
             root = authority.certificate()
             new = authority.self_signed(key, root.subject, now, self._settings.clock_tolerance)
-            before = document or Roots(0, SETTLED, now, progress.old, ())
-            self.holdings.forget()
-            authority.publish(before._replace(stage=BEGUN, made=now, roots=(_pem(root), new)))
+            self.status.forget()
+            self._publish(BEGUN, roots=(as_pem(root).decode(), new))
         return self.progress()
 
     def issue(self) -> Progress:
@@ -223,31 +211,20 @@ class Rotation:
         with self._at(BEGUN, ISSUING, step=ISSUE) as progress:
             if progress.stage == BEGUN:
                 authority, now = self._authority, self._now()
-                document = authority.document()
-                assert document is not None
                 # Behind every certificate of the new authority until the last one of the old has
                 # expired: whoever was away until then has to join anew for that alone.
                 ends = now + (self._settings.certificate_days + 1) * _DAY
-                handover = authority.handover(
-                    authority.key_of(progress.new).public_key(),
-                    now,
-                    self._settings.clock_tolerance,
-                    ends,
-                )
-                ends = _end(handover)
-                authority.publish(
-                    document._replace(
-                        stage=ISSUING,
-                        made=now,
-                        roots=tuple(reversed(document.roots)),
-                        handover=handover,
-                        handover_ends=ends,
-                    )
-                )
+                key = authority.key_of(progress.new).public_key()
+                handover = authority.handover(key, now, self._settings.clock_tolerance, ends)
+                ends = load_certificates(handover.encode(), "")[0].not_valid_after_utc.timestamp()
+                roots = self._bundle().roots[::-1]
+                self._publish(ISSUING, roots=roots, handover=handover, handover_ends=ends)
         self._issuer.sign_list_anew()
         return self.progress()
 
-    def finish(self, renew_own: Callable[[], None], *, force: bool = False) -> tuple[Progress, int]:
+    def finish(
+        self, renew_own: Callable[[], object], *, force: bool = False
+    ) -> tuple[Progress, int]:
         """Have the new authority trusted alone, and destroy the old one's key; returns where that has
         led, and how many join tokens of the old authority were revoked. Again is harmless.
 
@@ -266,18 +243,10 @@ class Rotation:
             if progress.stage == ISSUING:
                 if progress.behind and not force:
                     raise _not_ready(progress)
-                authority, now = self._authority, self._now()
-                document = authority.document()
-                assert document is not None
-                voided = self._tokens.void_before_blocking(document.made)
-                authority.publish(
-                    document._replace(
-                        stage=SETTLED,
-                        made=now,
-                        roots=document.roots[:1],
-                        former=(*document.former, progress.old)[-MOST_FORMER:],
-                    )
-                )
+                bundle = self._bundle()
+                voided = self._issuer.tokens.void_before_blocking(bundle.made)
+                former = (*bundle.former, progress.old)[-MOST_FORMER:]
+                self._publish(SETTLED, roots=bundle.roots[:1], former=former)
             self._destroy_old_key()
         return self.progress(), voided
 
@@ -286,12 +255,10 @@ class Rotation:
         path = self._left()
         if path is None:
             return
-        self.holdings.forget()
-        try:
+        self.status.forget()
+        with disk_errors("replace", self._authority.key_path):
             write_durably(self._authority.key_path, path.read_bytes(), mode=0o600)
             remove_durably(path)
-        except OSError as exc:
-            raise storage_failure("replace", self._authority.key_path, exc) from exc
 
     def abort(self) -> Progress:
         """Give the new key up, before it has issued anything. Again is harmless.
@@ -300,19 +267,12 @@ class Rotation:
           RotationError: it has issued.
         """
         with self._at("none", "beginning", BEGUN, step=ABORT) as progress:
-            authority = self._authority
             if progress.stage == BEGUN:
-                document = authority.document()
-                assert document is not None
-                authority.publish(
-                    document._replace(stage=SETTLED, made=self._now(), roots=document.roots[:1])
-                )
-            for path in list(authority.successors()):
-                try:
+                self._publish(SETTLED, roots=self._bundle().roots[:1])
+            for path in list(self._authority.successors()):
+                with disk_errors("remove", path):
                     remove_durably(path)
-                except OSError as exc:
-                    raise storage_failure("remove", path, exc) from exc
-            self.holdings.forget()
+            self.status.forget()
         return self.progress()
 
 
@@ -330,10 +290,7 @@ _SAID = {
 }
 _REMEDIES = {
     (ABORT, ISSUING): "finish with `novacron pki rotate finish`, and begin again for another key",
-    (
-        FINISH,
-        "none",
-    ): "there is nothing left to do; `novacron pki show` names the present authority",
+    (FINISH, "none"): "nothing is left to do; `novacron pki show` names the present authority",
     (BEGIN, ISSUING): "see `novacron pki rotate status`, then run `novacron pki rotate finish`",
 }
 
@@ -349,13 +306,3 @@ def _not_ready(progress: Progress) -> RotationError:
         "back (`novacron certificate revoke NODE`); or add --force, after which they have to join "
         "again",
     )
-
-
-def _pem(certificate: x509.Certificate) -> str:
-    from cryptography.hazmat.primitives.serialization import Encoding
-
-    return certificate.public_bytes(Encoding.PEM).decode()
-
-
-def _end(pem: str) -> float:
-    return load_certificates(pem.encode(), "the handover", "")[0].not_valid_after_utc.timestamp()

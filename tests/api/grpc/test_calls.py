@@ -215,7 +215,7 @@ async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(
         watch = await client.call("EventWatch", kind="vm", after=heard[-1].next)
         heard.append(await waited(next, watch))
         assert [int(event.name) for one in heard for event in one.events] == list(range(100))
-        await node.security.tokens.revoke((await client.call("Whoami")).name)
+        node.security.tokens.revoke_blocking((await client.call("Whoami")).name)
         assert (await failure(waited(next, watch)))[0] == "UNAUTHENTICATED"
 
 
@@ -275,7 +275,7 @@ async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(
     async with serving(node.api(tls="on")):
         address = node.view.addresses["rest"].replace("127.0.0.1", "localhost")
         token = await node.token(Role.OPERATOR)
-        found = node.security.certificates.api_files()
+        found = node.security.certificates.material
         files = [found.authority, found.private_key, found.certificate]
         for shown, secret, role in [(files[:1], token, "operator"), (files, "", "node")]:
             credentials = grpc.ssl_channel_credentials(*(file.read_bytes() for file in shown))

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.security import Principal, Role, Rule, decide
-from novacron.security.access.policy import RULES
+from novacron.security import Principal, Role
+from novacron.security.access.policy import RULES, Rule, decide
 from novacron.security.access.resources import KINDS, is_narrowed, matches
 
 # Join tokens are on no ladder either: one action is theirs, and theirs alone.

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from novacron.security import storage
 from novacron.security.access import tokens as module
 from novacron.security.access.tokens import Tokens
 from novacron.security.errors import (
@@ -144,7 +145,7 @@ def test_a_disk_that_refuses_leaves_the_token_as_it_was(
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr(module, "write_durably", full)
+        patch.setattr(storage, "write_durably", full)
         with pytest.raises(StorageFailedError, match="the disk is full"):
             scene.node.rotate_blocking(scene.made.id, HOUR)
     assert scene.valid(scene.made.secret)

@@ -14,7 +14,7 @@ from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_durably
 from novacron.log.redaction import mask
-from novacron.security import Role
+from novacron.security import Role, storage
 from novacron.security.access import tokens
 from novacron.security.access.roles import Principal
 from novacron.security.access.tokens import Tokens
@@ -42,16 +42,16 @@ def opened(directory: DataDirectory, clock: Clock | None = None) -> Tokens:
     return made
 
 
-async def test_a_token_lets_its_holder_in_with_its_role_until_it_is_revoked(
+def test_a_token_lets_its_holder_in_with_its_role_until_it_is_revoked(
     tmp_path: Path,
 ) -> None:
     all_tokens = opened(prepared(tmp_path))
-    created = await all_tokens.create("grafana", Role.VIEWER, None)
+    created = all_tokens.create_blocking("grafana", Role.VIEWER, None)
     assert created.secret.startswith(f"nct_{created.id}_")
     assert all_tokens.authenticate(created.secret) == Principal("token", created.id, Role.VIEWER)
-    await all_tokens.revoke(created.id)
+    all_tokens.revoke_blocking(created.id)
     assert all_tokens.authenticate(created.secret) is None
-    await all_tokens.revoke(created.id)
+    all_tokens.revoke_blocking(created.id)
 
 
 def test_a_token_expires(tmp_path: Path) -> None:
@@ -255,7 +255,7 @@ def test_a_token_that_could_not_be_kept_is_not_valid(
     def full(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(tokens, "write_durably", full)
+    monkeypatch.setattr(storage, "write_durably", full)
     with pytest.raises(StorageFailedError, match="the disk is full"):
         all_tokens.create_blocking("x", "viewer")
     with pytest.raises(StorageFailedError, match="the disk is full"):
@@ -319,6 +319,6 @@ def test_a_revocation_holds_though_the_loop_reads_the_file_while_it_is_written(
         all_tokens._load()
         write_durably(path, data, **options)
 
-    monkeypatch.setattr(tokens, "write_durably", write)
+    monkeypatch.setattr(storage, "write_durably", write)
     all_tokens.revoke_blocking(created.id)
     assert all_tokens.authenticate(created.secret) is None

@@ -16,7 +16,7 @@ from novacron.security.audit import denials as audit_denials
 from novacron.security.audit.denials import IN_ALL, NAMED, PER_SOURCE, WINDOW, DenialBudget
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
-from tests.security.stand_ins import prepared
+from tests.security.stand_ins import prepared, verified
 
 
 def records(log: AuditLog) -> list[dict[str, Any]]:
@@ -87,7 +87,7 @@ async def test_a_flood_makes_few_records_and_one_with_the_count(
     (*_, last) = records(log)
     assert (last["action"], last["outcome"]) == ("audit.denials", "denied")
     assert last["details"]["denials"] == 500 - PER_SOURCE
-    assert log.verify().ok
+    assert verified(log).ok
     log.close_blocking()
 
 

@@ -18,7 +18,7 @@ from novacron.security.audit.log import AuditLog
 from novacron.security.audit.record import GENESIS, AuditRecordError
 from novacron.security.audit.verification import Verification
 from novacron.security.errors import AuditUnavailableError, StorageFailedError
-from tests.security.stand_ins import prepared
+from tests.security.stand_ins import prepared, verified
 
 DEADLINE = 120.0
 
@@ -71,7 +71,7 @@ async def test_an_append_is_on_the_disk_when_it_returns(
     assert (record["action"], record["actor"], record["target"]) == ("a.b", "me", "it")
     assert (record["outcome"], record["source"]) == ("denied", "10.0.0.1")
     assert record["details"] == {"why": "because"}
-    assert log.verify().ok
+    assert verified(log).ok
 
 
 async def test_a_password_that_is_a_word_of_the_log_hides_no_records(tmp_path: Path) -> None:
@@ -105,7 +105,7 @@ async def test_what_arrives_during_a_write_shares_the_next_one(
                 nursery.start_soon(log.append, "a", f"actor {number}")
     assert sum(writes) == 100
     assert len(writes) <= 3
-    verification = log.verify()
+    verification = verified(log)
     assert verification.ok, problems(verification)
     assert verification.records == 100
 
@@ -119,7 +119,7 @@ async def test_a_caller_that_gives_up_leaves_the_others_alone(tmp_path: Path) ->
             with trio.CancelScope() as scope:
                 scope.cancel()
                 await log.append("never", "nobody")
-    assert log.verify().records == 10
+    assert verified(log).records == 10
     assert all(record["action"] == "a" for record in records(DataDirectory(tmp_path)))
 
 
@@ -130,7 +130,7 @@ def test_the_chain_goes_on_across_files_and_boots(tmp_path: Path) -> None:
     files = sorted(directory.audit.glob("*.jsonl"))
     assert len(files) > 5
     assert all(path.stat().st_size <= 1500 for path in files)
-    verification = AuditLog(directory).verify()
+    verification = verified(AuditLog(directory))
     assert verification.ok, problems(verification)
     assert (verification.first_seq, verification.last_seq) == (1, 60)
 
@@ -151,7 +151,7 @@ def test_the_node_and_the_command_line_may_write_at_the_same_time(tmp_path: Path
     for writer in writers:
         writer.join(60)
         assert writer.exitcode == 0
-    verification = AuditLog(directory).verify()
+    verification = verified(AuditLog(directory))
     assert verification.ok, problems(verification)
     assert verification.records == 90
 
@@ -165,7 +165,7 @@ def test_a_line_that_a_crash_has_torn_is_set_aside_and_recorded(
     (path,) = directory.audit.glob("*.jsonl")
     with path.open("ab") as file:
         file.write(torn)
-    before = AuditLog(directory).verify()
+    before = verified(AuditLog(directory))
     assert not before.ok
     assert "not complete" in problems(before)[0]
     log = AuditLog(directory)
@@ -174,7 +174,7 @@ def test_a_line_that_a_crash_has_torn_is_set_aside_and_recorded(
     assert [kept.read_bytes() for kept in directory.quarantine_area.iterdir()] == [torn]
     assert records(directory)[-1]["action"] == "audit.repaired"
     log.append_blocking("after", "me")
-    verification = log.verify()
+    verification = verified(log)
     assert verification.ok, problems(verification)
     assert AuditLog(directory).open_blocking() == []
 
@@ -188,7 +188,7 @@ def test_records_that_a_crash_left_without_their_head_are_kept(tmp_path: Path) -
     log.head.path.write_bytes(head)
     again = opened(directory)
     again.append_blocking("after", "me")
-    verification = again.verify()
+    verification = verified(again)
     assert verification.ok, problems(verification)
     assert [r["action"] for r in records(directory)][-2:] == ["written", "after"]
 
@@ -199,7 +199,7 @@ def test_a_file_a_crash_left_empty_is_removed(tmp_path: Path) -> None:
     (directory.audit / "audit-000000000006.jsonl").touch()
     log = opened(directory)
     log.append_blocking("after", "me")
-    assert log.verify().ok
+    assert verified(log).ok
     assert len(list(directory.audit.glob("*.jsonl"))) == 1
 
 
@@ -213,7 +213,7 @@ def test_half_a_head_is_enough(tmp_path: Path) -> None:
     log.head.path.write_bytes(data)
     again = opened(directory)
     again.append_blocking("after", "me")
-    assert again.verify().ok
+    assert verified(again).ok
 
 
 def cut_end(directory: DataDirectory) -> None:
@@ -267,7 +267,7 @@ def test_a_log_that_was_changed_is_left_as_it_is_and_goes_on_in_a_new_file(
         if b"audit.restarted" in line
     )
     assert restarted["details"]["after_seq"] == 5
-    assert not log.verify().ok
+    assert not verified(log).ok
     from novacron.security.audit.verification import verify
 
     later = verify(directory.audit, log.head, after=5)
@@ -286,12 +286,12 @@ def test_a_head_that_is_gone_is_made_anew_and_that_is_recorded(
         log.head.path.unlink()
     else:
         log.head.path.write_bytes(bytes(1024))
-    assert not log.verify().ok
+    assert not verified(log).ok
     again = AuditLog(directory)
     (warning,) = again.open_blocking()
     assert said in warning
     assert records(directory)[-1]["action"] == "audit.head_rebuilt"
-    assert again.verify().ok
+    assert verified(again).ok
 
 
 class FullDisk:
@@ -324,7 +324,7 @@ async def test_a_full_disk_refuses_what_should_be_recorded_and_recovers_by_itsel
         disk.full = False
         await log.append("b", "me")
     assert log.status()["failure"] == ""
-    verification = log.verify()
+    verification = verified(log)
     assert verification.ok, problems(verification)
     assert verification.records == 6
 
@@ -347,7 +347,7 @@ async def test_with_the_policy_to_continue_losses_are_counted_and_recorded(
         ("audit.lost", {"records": 3}),
         ("kept", {}),
     ]
-    assert log.verify().ok
+    assert verified(log).ok
 
 
 @pytest.mark.parametrize("policy", ["stop", "continue"])
@@ -391,7 +391,7 @@ def test_secrets_and_unruly_details_do_not_get_in(tmp_path: Path) -> None:
     with pytest.raises(AuditRecordError):
         log.append_blocking("a", "b", details={"x": float("nan")})
     log.append_blocking("a", "\U0001f600" * 5000, "\0\n", details={"x": "y" * 200_000})
-    verification = log.verify()
+    verification = verified(log)
     assert verification.ok, problems(verification)
     text = b"".join(path.read_bytes() for path in directory.audit.iterdir())
     assert b"planted-audit-secret" not in text
@@ -404,4 +404,4 @@ def test_a_log_removed_under_a_running_node_is_noticed_by_the_next_append(tmp_pa
     remove_all(directory)
     log.append_blocking("after", "me")
     assert [record["action"] for record in records(directory)] == ["audit.restarted", "after"]
-    assert not log.verify().ok
+    assert not verified(log).ok

@@ -14,8 +14,8 @@ from novacron.data_directory import DataDirectory
 from novacron.security.audit import log as module
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
-from novacron.security.filelock import held
-from tests.security.stand_ins import prepared
+from novacron.security.storage import held
+from tests.security.stand_ins import prepared, verified
 
 DEADLINE = 120.0
 
@@ -72,7 +72,7 @@ async def test_who_gives_up_before_a_thread_is_free_takes_nobody_elses_record_wi
             busy.set()
     assert recorded == ["first", "patient"]
     assert actors(directory) == ["first", "patient"]
-    assert log.verify().ok
+    assert verified(log).ok
     log.close_blocking()
 
 

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
+from novacron.security import storage
 from novacron.security.errors import KeyringError, SecretReferenceError, StorageFailedError
-from novacron.security.keys import keyring, stored_keyring
+from novacron.security.keys import keyring
 from novacron.security.keys.keyring import MESSAGE_BLOCK, MESSAGE_LIMIT, Keyring
 from tests.security.stand_ins import prepared
 
@@ -304,7 +305,7 @@ def test_a_disk_that_refuses_leaves_the_keyring_as_it_was(
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr(stored_keyring, "write_durably", full)
+        patch.setattr(storage, "write_durably", full)
         with pytest.raises(StorageFailedError, match="the disk is full"):
             ring.rotate()
     ring.encrypt(b"x", b"c")

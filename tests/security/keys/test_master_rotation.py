@@ -17,8 +17,8 @@ from bench.servers.softhsm import SoftHsm
 from novacron import documents
 from novacron.security.errors import KeyModuleAwayError, KeyringError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.pkcs11_options import ModuleOptions
-from novacron.security.keys.providers import provider_for
+from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master_source import KeyReference
 from tests.sampling import EVERY, share
 from tests.security.keyring_version_1 import write_version_1
 from tests.security.stand_ins import prepared
@@ -32,7 +32,7 @@ def token(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[SoftHsm, ModuleOpti
         for name, value in hsm.environment.items():
             monkeypatch.setenv(name, value)
         options = ModuleOptions(hsm.settings["pkcs11_module"], hsm.settings["pkcs11_pin"], 20.0)
-        provider_for(hsm.reference, options).make_master_key(hsm.reference)
+        KeyReference(hsm.reference, options).make()
         yield hsm, options
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,13 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cluster.founding import found
+from novacron.cluster.first_node import found
 from novacron.config.schema import SecuritySettings, Settings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
 from novacron.security.errors import KeyModuleAwayError, KeyModuleError, SecretReferenceError
 from novacron.security.keys import pkcs11 as key_module
+from novacron.security.keys import pkcs11_failures
 from tests.leaks import leak_check
 from tests.security.modules import Bench, bench
 
@@ -172,8 +174,7 @@ def test_a_missing_pin_is_reported(scene: Bench) -> None:
 
 
 def test_without_a_configured_pin_the_key_to_set_is_named(scene: Bench) -> None:
-    options = scene.options()
-    options.pin = None
+    options = scene.options()._replace(pin=None)
     key = key_module.KeyModule(scene.key().uri, options, scene.environ)
     with pytest.raises(KeyModuleError, match="it wants a PIN, and none is configured") as caught:
         key.describe()
@@ -342,3 +343,13 @@ def test_an_authority_is_founded_on_a_key_in_a_module(
     directory = DataDirectory(scene.root / "data")
     assert found(directory, Settings(security=security), "berlin")
     assert (directory.pki / "ca.key").exists()
+
+
+def test_every_kind_of_failure_has_a_message() -> None:
+    source = key_module._PROGRAM.read_text() + Path(key_module.__file__).read_text()
+    kinds = re.findall(r'(?:Refusal\(|"failed": |kind = | else )"([a-z-]+)"', source)
+    assert set(kinds) == {kind for group in pkcs11_failures._FAILURES.values() for kind in group}
+    for kind in kinds:
+        error = pkcs11_failures.failure({"failed": kind}, "module.so", "pkcs11:object=key")
+        assert error.why
+        assert error.remedy

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import secrets
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,6 @@ from hypothesis import strategies as st
 
 from novacron.log import redaction
 from novacron.log.redaction import mask
-from novacron.security.access.token_record import new_secret
 from novacron.security.errors import SecretReferenceError
 from novacron.security.keys.references import (
     MOST_TOKENS,
@@ -137,7 +137,7 @@ def test_any_bytes_are_a_master_key_or_a_clear_error_without_them(data: bytes) -
 
 
 def test_a_node_that_makes_tokens_all_the_time_looks_for_the_latest_in_its_log() -> None:
-    made = [new_secret(f"{number:016x}") for number in range(MOST_TOKENS + 20)]
+    made = [f"nct_{number:016x}_{secrets.token_urlsafe(32)}" for number in range(MOST_TOKENS + 20)]
     for secret in made:
         register_token(secret)
     register_token(made[-1])

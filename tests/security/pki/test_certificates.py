@@ -84,7 +84,7 @@ def test_a_client_without_a_certificate_is_refused_by_nodes_and_welcome_at_the_a
 ) -> None:
     mine = certificates(prepared(tmp_path))
     bare = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    bare.load_verify_locations(mine.api_files().authority)
+    bare.load_verify_locations(mine.material.authority)
     with pytest.raises(ssl.SSLError, match="PEER_DID_NOT_RETURN_A_CERTIFICATE"):
         shake_hands(mine.server_context(), _without_hostname(bare))
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()

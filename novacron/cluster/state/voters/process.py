@@ -280,7 +280,7 @@ class Voter:
 
     def _present_files(self) -> Files:
         certificates = self._security.certificates
-        files = certificates.api_files()
+        files = certificates.material
         revocations = certificates.revocations
         return Files(
             str(files.certificate.absolute()),

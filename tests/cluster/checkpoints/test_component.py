@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from novacron.cluster.anchoring import AGAIN, FIRST, OVERDUE, Anchoring
+from novacron.cluster.checkpointer import AGAIN, FIRST, OVERDUE, Checkpointer
 from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import DatabaseSettings, SecuritySettings
 from novacron.database import Database
@@ -61,7 +61,7 @@ class Node:
         self.security.audit.open_blocking()
         self.table = Table()
         settings = {} if engine == "sqlite" else {"postgresql": {"hosts": ("127.0.0.1:1",)}}
-        self.component = Anchoring(
+        self.component = Checkpointer(
             self.security,
             cast(Database, self.table),
             cast(Identity, StandInIdentity()),
@@ -155,7 +155,7 @@ async def test_a_database_that_never_answers_does_not_keep_the_node_from_stoppin
     async with running(tmp_path / "node") as node:
         node.table.hangs = True
         node.record()
-        with trio.fail_after(Anchoring.stop_timeout):
+        with trio.fail_after(Checkpointer.stop_timeout):
             await node.component.shutdown()
         assert node.table.tried == 1
         assert node.table.rows == []

@@ -1,17 +1,15 @@
-"""Which authorities are trusted goes from peer to peer, as the list of revoked certificates does: the
-numbers are told, the one that is behind asks, verifies, and tells on.
+"""Spreading the trust bundle from peer to peer, and replacing the sessions that it outdates.
 
-What follows from a new list is done here too. A joined node asks for a certificate of the authority
-that issues now (:mod:`novacron.cluster.renewal`). A session that was made with a certificate of the old
-one is made anew by the side that has dialled it, as soon as both ends have one of the new, and only
-then is the old session left: so that when the old authority is trusted no more, nobody's session ends
-who is a node of the cluster.
+Peers tell each other their bundle's number; the one that is behind fetches, verifies and tells its
+own peers. As soon as both ends of a session have certificates of the new authority, the side that
+dialled opens a new session and then leaves the old one. So no member loses a session when the old
+authority is dropped.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -44,7 +42,7 @@ _OFFERED = Counter(
 )
 
 
-class RootsKeeper:
+class BundleExchange:
     """Keeps the list of trusted authorities up to date.
 
     Args:
@@ -74,7 +72,7 @@ class RootsKeeper:
         """Ask the node of *session* for its list, which has the *number*.
 
         Raises:
-          RootsError: it is not to be believed.
+          TrustBundleError: it is not to be believed.
           NetworkError: it did not answer.
           StorageFailedError: it cannot be kept; it is not in use.
         """
@@ -105,8 +103,8 @@ class RootsKeeper:
 
     async def give(self, session: PeerSession, body: bytes) -> bytes:
         """Handles :data:`~novacron.cluster.messages.ROOTS`."""
-        document = self._security.certificates.material.document
-        return document.block() if document is not None else b""
+        bundle = self._security.certificates.material.bundle
+        return bundle.block() if bundle is not None else b""
 
     async def look(self) -> None:
         """See what ``novacron pki rotate`` has changed on disk, and what has been renewed. Costs a
@@ -125,45 +123,29 @@ class RootsKeeper:
 
     async def _applied(self, source: PeerSession | None) -> None:
         certificates = self._security.certificates
-        document, issuer = certificates.material.document, certificates.material.issuer
+        bundle, issuer = certificates.material.bundle, certificates.material.issuer
         if issuer != self._issuer:
             self._issuer = issuer
             self._changed()
-        if document is None or document.number == self._in_use:
+        if bundle is None or bundle.number == self._in_use:
             return
-        self._in_use = document.number
-        _NUMBER.set(document.number)
+        self._in_use = bundle.number
+        _NUMBER.set(bundle.number)
+        about = {"stage": bundle.stage, "authorities": list(certificates.authority_hashes())}
+        origin = source.node_id if source is not None else "this node"
         logger.info(
             "another list of trusted authorities is in use",
-            extra={
-                "number": document.number,
-                "stage": document.stage,
-                "authorities": list(certificates.authority_hashes()),
-                "source": source.node_id if source is not None else "this node",
-            },
+            extra={"number": bundle.number, **about, "source": origin},
         )
         expelled = self._network.expel_revoked()
         self._changed()
-        for node_id, why in expelled:
-            logger.warning("node %s is not served any more: %s", node_id, why)
         try:
             await trio.to_thread.run_sync(certificates.revocations.remember_blocking)
         except RevocationListError:
             # Of the authority that is gone; the newer one comes from the same peer, next.
             logger.debug("the present list of revoked certificates is of a former authority")
-        try:
-            await self._security.audit.append(
-                "authority.trust",
-                f"node:{certificates.material.node_id}",
-                f"authorities:{document.number}",
-                details={
-                    "stage": document.stage,
-                    "authorities": list(certificates.authority_hashes()),
-                    "expelled": [node_id for node_id, _ in expelled],
-                },
-            )
-        except SecurityError as exc:
-            logger.error("a new list of authorities is not in the audit log: %s", exc)
+        target = f"authorities:{bundle.number}"
+        await record_change(self._security, "authority.trust", target, expelled, **about)
 
     # --- Sessions -------------------------------------------------------------------------------
 
@@ -198,3 +180,19 @@ class RootsKeeper:
         except NovaCronError as exc:
             # It ends once the old authority is trusted no more, and is dialled again then.
             logger.debug("the session with %s is not made anew: %s", session.node_id, exc)
+
+
+async def record_change(
+    security: Security,
+    action: str,
+    target: str,
+    expelled: Sequence[tuple[str, NovaCronError]],
+    **more: object,
+) -> None:
+    """Audit a new trust bundle or revocation list, and log each node that it has *expelled*."""
+    for node_id, why in expelled:
+        logger.warning("node %s is not served any more: %s", node_id, why)
+    try:
+        await security.record(action, target, expelled=[node for node, _ in expelled], **more)
+    except SecurityError as exc:
+        logger.error("cannot record %s in the audit log: %s", target, exc)

@@ -1,10 +1,10 @@
-"""Which authorities a cluster trusts, once its authority's key was replaced: a signed document.
+"""The trust bundle: the signed list of the authorities that a cluster trusts, from its first rotation on.
 
 It lies in ``pki/ca.pem`` behind the certificates it lists, as a PEM block of its own that TLS
 libraries skip: what is trusted and by whose word is replaced in one piece, or not at all. Its number
 only grows. It is signed by every key that is trusted before or after it, and taken only where every
-root that is trusted so far has signed: from the moment a node trusts the new key as well, whoever has
-stolen the old one can tell it nothing any more.
+root that is trusted so far has signed: from the moment a node trusts the new key as well, a thief
+of the old key cannot change what that node trusts.
 
 Reading it needs no X.509, so that boots do not import that.
 """
@@ -12,14 +12,13 @@ Reading it needs no X.509, so that boots do not import that.
 from __future__ import annotations
 
 import base64
-import binascii
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.documents import canonical, to_text
 from novacron.record import Record
-from novacron.security.errors import CertificateError, RootsError
+from novacron.security.errors import CertificateError, TrustBundleError
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -34,7 +33,7 @@ SETTLED: Final = "settled"
 STAGES: Final = (BEGUN, ISSUING, SETTLED)
 
 MOST_BYTES: Final = 64 * 1024
-"""Of a document; one with two roots and a handover has 4 KiB."""
+"""The largest bundle; one with two roots and a handover has 4 KiB."""
 MOST_FORMER: Final = 32
 _BEGIN: Final = b"-----BEGIN NOVACRON ROOTS-----\n"
 _END: Final = b"-----END NOVACRON ROOTS-----\n"
@@ -42,7 +41,7 @@ _MEANING: Final = b"novacron: the authorities that a cluster trusts\0"
 """Before what is signed, so that the signature means nothing else anywhere."""
 
 
-class Roots(Record):
+class TrustBundle(Record):
     number: int
     stage: str
     made: float
@@ -63,12 +62,10 @@ class Roots(Record):
 
     def forgotten(self) -> frozenset[str]:
         """The keys that are trusted no more, as the ledger has them: the first one is unnamed there."""
-        return frozenset("" if hash == self.cluster else hash for hash in self.former) | frozenset(
-            self.former
-        )
+        return frozenset((*self.former, *([""] if self.cluster in self.former else [])))
 
     def chain(self, now: float) -> str:
-        """What belongs behind a certificate of the issuing authority, as PEM; mostly nothing."""
+        """The handover that follows a newly issued certificate, as PEM, as long as it is valid."""
         return self.handover if now < self.handover_ends else ""
 
     def signed_text(self) -> bytes:
@@ -76,68 +73,53 @@ class Roots(Record):
         del body["signatures"]
         return _MEANING + canonical(body)
 
-    def signed(self, keys: Mapping[str, EllipticCurvePrivateKey]) -> Roots:
+    def signed(self, keys: Mapping[str, EllipticCurvePrivateKey]) -> TrustBundle:
         """The same with a signature by each of *keys* (by hash)."""
-        from cryptography.hazmat.primitives import hashes
-        from cryptography.hazmat.primitives.asymmetric import ec
+        from novacron.security.pki.inspection import sign
 
         text = self.signed_text()
-        return self._replace(
-            signatures={
-                hash: base64.b64encode(key.sign(text, ec.ECDSA(hashes.SHA256()))).decode()
-                for hash, key in keys.items()
-            }
-        )
+        made = {hash: base64.b64encode(sign(key, text)).decode() for hash, key in keys.items()}
+        return self._replace(signatures=made)
 
     def block(self) -> bytes:
-        """What goes from node to node."""
+        """The PEM block that peers exchange."""
         return _BEGIN + base64.encodebytes(canonical(self._asdict())) + _END
 
-    def bundle(self) -> bytes:
+    def pem(self) -> bytes:
         """The content of ``pki/ca.pem``."""
         return "".join(self.roots).encode() + self.block()
 
 
-def read(data: bytes, where: str = "the list of authorities") -> Roots | None:
-    """The document in *data*, which is as trustworthy as where it comes from; None where there is
+def read(data: bytes, where: str = "the list of authorities") -> TrustBundle | None:
+    """The bundle in *data*, which is as trustworthy as where it comes from; None where there is
     none.
 
     Raises:
-      RootsError: it is damaged.
+      TrustBundleError: it is damaged.
     """
-    _, begin, rest = data.partition(_BEGIN)
-    if not begin:
-        if b"NOVACRON ROOTS" in data:
-            raise _refused(where, "it was cut off")
+    if b"NOVACRON ROOTS" not in data:
         return None
-    text, end, _ = rest.partition(_END)
+    text, end, _ = data.partition(_BEGIN)[2].partition(_END)
     if not end:
         raise _refused(where, "it was cut off")
     try:
         body = json.loads(base64.b64decode(text.replace(b"\n", b""), validate=True))
         return _from_document(body)
-    except (binascii.Error, ValueError, TypeError, KeyError, RecursionError):
-        # Raised anew: the decoder's exception holds the whole document.
+    except (ValueError, TypeError, KeyError, RecursionError):
+        # Raised anew: the decoder's exception holds the whole bundle.
         pass
     raise _refused(where, "it is damaged")
 
 
-def _from_document(body: Any) -> Roots:
-    if type(body) is not dict or body.keys() != set(Roots._fields):
+def _from_document(body: Any) -> TrustBundle:
+    if type(body) is not dict or body.keys() != set(TrustBundle._fields):
         raise ValueError
     # Strictly: what is signed is these bytes, and not what can be made of them.
     if not (
         type(body["roots"]) is type(body["former"]) is list and type(body["signatures"]) is dict
     ):
         raise ValueError
-    found = Roots(
-        **{
-            **body,
-            "roots": tuple(body["roots"]),
-            "former": tuple(body["former"]),
-            "signatures": dict(body["signatures"]),
-        }
-    )
+    found = TrustBundle(**{**body, "roots": tuple(body["roots"]), "former": tuple(body["former"])})
     texts = (found.cluster, found.handover, *found.roots, *found.former, *found.signatures)
     numbers = (found.made, found.handover_ends)
     if (
@@ -154,11 +136,11 @@ def _from_document(body: Any) -> Roots:
     return found
 
 
-def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> Roots:
-    """The document in *data*, once it is certain that every authority in *trusted* stands by it.
+def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> TrustBundle:
+    """The bundle in *data*, once it is certain that every authority in *trusted* stands by it.
 
     Raises:
-      RootsError: it is damaged, somebody has not signed, or it lists what is no authority.
+      TrustBundleError: it is damaged, somebody has not signed, or it lists what is no authority.
     """
     where = "a list of the cluster's authorities"
     if len(data) > MOST_BYTES:
@@ -178,35 +160,28 @@ def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> Roots
     return found
 
 
-def _signed_by(found: Roots, hash: str, root: x509.Certificate) -> bool:
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import ec
+def _signed_by(found: TrustBundle, hash: str, root: x509.Certificate) -> bool:
+    from novacron.security.pki.inspection import has_signed
 
-    key = root.public_key()
-    if hash not in found.signatures or not isinstance(key, ec.EllipticCurvePublicKey):
-        return False
     try:
         signature = base64.b64decode(found.signatures[hash], validate=True)
-        key.verify(signature, found.signed_text(), ec.ECDSA(hashes.SHA256()))
-    except (InvalidSignature, binascii.Error, ValueError):
+        return has_signed(root, found.signed_text(), signature)
+    except (KeyError, ValueError):
         return False
-    return True
 
 
-def _check_listed(found: Roots, now: float, refused: Callable[[str], RootsError]) -> None:
+def _check_listed(
+    found: TrustBundle, now: float, refused: Callable[[str], TrustBundleError]
+) -> None:
     from novacron.security.pki import inspection
 
+    texts = (*found.roots, found.handover) if found.handover else found.roots
     try:
-        roots = [inspection.load_certificates(pem.encode(), "it", "") for pem in found.roots]
-        chain = (
-            inspection.load_certificates(found.handover.encode(), "it", "")
-            if found.handover
-            else []
-        )
+        listed = [inspection.load_certificates(pem.encode(), "it") for pem in texts]
     except CertificateError as exc:
         raise refused("a certificate in it is damaged") from exc
-    for each in (*roots, chain or roots[0]):
+    roots = listed[: len(found.roots)]
+    for each in listed:
         # Several in one entry would be trusted by TLS and missing from everything that counts them.
         if len(each) != 1 or not inspection.is_authority(each[0]):
             raise refused("what it lists is no authority")
@@ -221,10 +196,21 @@ def _check_listed(found: Roots, now: float, refused: Callable[[str], RootsError]
             )
 
 
-def _refused(where: str, why: str) -> RootsError:
-    return RootsError(
+def _refused(where: str, why: str) -> TrustBundleError:
+    return TrustBundleError(
         f"refusing {where}",
         why=why,
         remedy="if it came from a peer, look at that node; if it is the file pki/ca.pem, restore it "
         "from a backup or join again",
     )
+
+
+def own_chain(bundle: TrustBundle | None, now: float) -> bytes:
+    """The certificates (PEM) that the authority's node shows behind its own; mostly none.
+
+    While two authorities are trusted the old one is among them: a join token from before names it,
+    and leads over the handover to the new one.
+    """
+    if bundle is None or not (chain := bundle.chain(now)):
+        return b""
+    return (chain + bundle.roots[1] if bundle.stage == ISSUING else chain).encode()

@@ -1,59 +1,58 @@
-"""What the authority's node knows of the others while its key is replaced: ``pki/rotation.json``.
+"""The rotation status: each node's latest report while the authority's key is replaced.
 
-Each node reports, by its own signature, which list of authorities it trusts and with which
-certificate it does so. Only what is newer counts: a report that somebody repeats changes nothing.
+The authority's node keeps it in ``pki/rotation.json``. A report says which trust bundle a node has,
+and which authority has issued its certificate. Only a newer one counts: a replay changes nothing.
 """
 
 from __future__ import annotations
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.durable import remove_durably, write_durably
+from novacron.durable import remove_durably
 from novacron.record import Record
-from novacron.security.errors import storage_failure
-from novacron.security.filelock import held
+from novacron.security.storage import (
+    disk_errors,
+    held,
+    read_document,
+    write_document,
+)
 
 
-class Holding(Record):
+class NodeReport(Record):
     number: int
-    """Of the document that the node has taken."""
+    """The number of the trust bundle that the node has taken."""
     issuer: str
     """Hash of the key that issued the certificate with which it said so."""
     at: float
     """Seconds since the epoch."""
 
 
-class Holdings:
+class RotationStatus:
     """Every method blocks on the disk."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self.path = directory.pki / "rotation.json"
         self._lock_path = directory.pki / "rotation.lock"
 
-    def read(self) -> dict[str, Holding]:
-        """By node. What is damaged counts as never said: a node that is asked says it again.
+    def read(self) -> dict[str, NodeReport]:
+        """The reports by node. A damaged file counts as empty; a node reports again at its start.
 
         Raises:
           StorageFailedError: it cannot be read.
         """
         try:
-            body = documents.decode(self.path.read_bytes())
+            body = read_document(self.path) or {}
             return {
-                str(node): Holding(int(number), str(issuer), float(at))
+                str(node): NodeReport(int(number), str(issuer), float(at))
                 for node, (number, issuer, at) in body["nodes"].items()
             }
-        except FileNotFoundError:
-            return {}
-        except OSError as exc:
-            raise storage_failure("read", self.path, exc) from exc
         except (ValueError, KeyError, TypeError, AttributeError):
             return {}
 
-    def note(self, node_id: str, found: Holding, issuing: str) -> None:
+    def note(self, node_id: str, found: NodeReport, issuing: str) -> None:
         """
         Args:
-          issuing: Hash of the key that issues now; who has said something with a certificate of it
-            has not gone back.
+          issuing: Hash of the key that issues now; a node that has reported with a
+            certificate of that key does not go back to an older one.
 
         Raises:
           StorageFailedError: it is not kept.
@@ -69,14 +68,9 @@ class Holdings:
                 return
             known[node_id] = found
             body = {"version": 1, "nodes": {node: list(each) for node, each in known.items()}}
-            try:
-                write_durably(self.path, documents.encode(body), mode=0o600)
-            except OSError as exc:
-                raise storage_failure("write", self.path, exc) from exc
+            write_document(self.path, body)
 
     def forget(self) -> None:
         """The rotation is over."""
-        try:
+        with disk_errors("remove", self.path):
             remove_durably(self.path)
-        except OSError as exc:
-            raise storage_failure("remove", self.path, exc) from exc

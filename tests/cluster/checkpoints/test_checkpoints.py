@@ -12,13 +12,11 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.cluster import anchor_table
-from novacron.cluster import anchors as anchoring
-from novacron.cluster.anchor_table import AnchorTable
-from novacron.cluster.anchors import Anchors
+from novacron.cluster import checkpoints
+from novacron.cluster.checkpoints import Checkpoints, CheckpointTable
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.store import DatabaseUnavailableError
-from novacron.security.audit.anchors import AuditAnchor
+from novacron.security.audit.checkpoints import AuditCheckpoint
 from novacron.security.audit.log import AuditLog
 from tests.api.cluster import Clock, Shared, postgresql_store, sqlite_store
 from tests.security.rewriting import cut, records, rewrite
@@ -47,7 +45,7 @@ class Node:
         """Open the log, in a new process as far as it can tell."""
         self.log = AuditLog(self.directory, now=self.clock)
         self.log.open_blocking()
-        self.anchors = Anchors(self.database, self.log, NODE_ID, now=self.clock)
+        self.anchors = Checkpoints(self.database, self.log, NODE_ID, now=self.clock)
 
     def stop(self) -> None:
         self.log.close_blocking()
@@ -57,7 +55,7 @@ class Node:
             self.log.append_blocking("test.action", "tester", target)
 
     async def rows(self) -> list[tuple[int, str]]:
-        table = AnchorTable(self.database)
+        table = CheckpointTable(self.database)
         return sorted((anchor.seq, anchor.hash) for anchor in await table.newest(NODE_ID))
 
     def hashes(self) -> dict[int, str]:
@@ -97,8 +95,8 @@ async def test_the_end_of_the_log_is_noted_when_something_was_recorded(node: Nod
     assert await node.anchors.anchor()
     hashes = node.hashes()
     assert await node.rows() == [(2, hashes[2]), (3, hashes[3])]
-    newest = AuditAnchor(NODE_ID, 3, hashes[3], node.clock.time)
-    table = AnchorTable(node.database)
+    newest = AuditCheckpoint(NODE_ID, 3, hashes[3], node.clock.time)
+    table = CheckpointTable(node.database)
     assert (await table.newest(NODE_ID))[0] == newest
     assert await table.newest("") == [newest]
     assert node.anchors.statistics()["last_seq"] == 3
@@ -177,15 +175,15 @@ async def test_a_record_that_went_because_it_was_old_contradicts_nothing(node: N
     node.log.open_blocking()
     node.record("b", "c", "d")
     assert records(node.directory)[0]["seq"] > 1
-    anchors = Anchors(node.database, node.log, NODE_ID, now=node.clock)
+    anchors = Checkpoints(node.database, node.log, NODE_ID, now=node.clock)
     assert await anchors.anchor()
     assert anchors.misfits == {}
 
 
 async def test_another_hash_of_the_same_record_is_kept_beside_and_reported(node: Node) -> None:
     node.record("a", "b")
-    table = AnchorTable(node.database)
-    false = AuditAnchor(NODE_ID, 2, "f" * 64, node.clock.time)
+    table = CheckpointTable(node.database)
+    false = AuditCheckpoint(NODE_ID, 2, "f" * 64, node.clock.time)
     assert await table.add(false)
     assert not await table.add(false)
     await node.anchors.anchor()
@@ -199,10 +197,10 @@ async def test_another_hash_of_the_same_record_is_kept_beside_and_reported(node:
 async def test_a_flood_of_false_anchors_is_reported_up_to_a_limit(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(anchoring, "MISFIT_LIMIT", 2)
+    monkeypatch.setattr(checkpoints, "MISFIT_LIMIT", 2)
     node.record("a")
     for seq in range(10, 15):
-        await AnchorTable(node.database).add(AuditAnchor(NODE_ID, seq, "f" * 64, 0.0))
+        await CheckpointTable(node.database).add(AuditCheckpoint(NODE_ID, seq, "f" * 64, 0.0))
     await node.anchors.anchor()
     await node.anchors.anchor()
     assert [anchor.seq for anchor in node.anchors.misfits] == [10, 11]
@@ -210,8 +208,8 @@ async def test_a_flood_of_false_anchors_is_reported_up_to_a_limit(
 
 
 async def test_the_anchors_of_other_nodes_are_nobodys_business(node: Node) -> None:
-    table = AnchorTable(node.database)
-    await table.add(AuditAnchor(OTHER_ID, 99, "f" * 64, node.clock.time))
+    table = CheckpointTable(node.database)
+    await table.add(AuditCheckpoint(OTHER_ID, 99, "f" * 64, node.clock.time))
     node.record("a")
     await node.anchors.anchor()
     assert node.anchors.misfits == {}
@@ -222,13 +220,13 @@ async def test_the_anchors_of_other_nodes_are_nobodys_business(node: Node) -> No
 async def test_the_oldest_anchors_of_the_node_go(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(anchor_table, "KEPT", 3)
-    await AnchorTable(node.database).add(AuditAnchor(OTHER_ID, 1, "f" * 64, 0.0))
+    monkeypatch.setattr(checkpoints, "KEPT", 3)
+    await CheckpointTable(node.database).add(AuditCheckpoint(OTHER_ID, 1, "f" * 64, 0.0))
     for target in "abcde":
         node.record(target)
         await node.anchors.anchor()
     assert [seq for seq, _ in await node.rows()] == [3, 4, 5]
-    assert len(await AnchorTable(node.database).newest(OTHER_ID)) == 1
+    assert len(await CheckpointTable(node.database).newest(OTHER_ID)) == 1
     # The role here owns the table: nothing keeps it from more.
     assert node.anchors.append_only is False
 

@@ -1,9 +1,8 @@
-"""The component that anchors the audit log while the node runs, and once more at its orderly stop.
+"""The component ``anchoring``: it checkpoints the audit log at intervals, and when the node stops.
 
-An anchor notes in the database that the nodes share where the log stood when: what root of one machine
-cannot make undone. Anchors are not signed: root of the machine has the key that would sign them. They are
-not kept by peers either, because a file of a peer is under root of that peer, and no rights lie between
-the two.
+A checkpoint is the number and hash of the log's last record, stored in the shared database, where
+root of this machine cannot undo it. Checkpoints are not signed, since root has the key that would
+sign them. Nor do peers keep them: no rights protect a peer's file from root of that peer.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from novacron.errors import DatabaseError
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.cluster.anchors import Anchors
+    from novacron.cluster.checkpoints import Checkpoints
 
 logger = logging.getLogger("novacron.anchoring")
 
@@ -44,9 +43,8 @@ LAST_TIMEOUT: Final = 2.0
 """Seconds the anchor at the stop may take. A database that is known to be away takes none."""
 
 
-class Anchoring(ObservableComponent):
-    """Notes where the audit log stands in the database that the nodes share; where they share none,
-    nothing."""
+class Checkpointer(ObservableComponent):
+    """Does nothing unless the nodes share a database."""
 
     name: ClassVar[str] = "anchoring"
     phase: ClassVar[Phase] = Phase.CORE
@@ -65,7 +63,7 @@ class Anchoring(ObservableComponent):
         self._identity = identity
         self._interval = settings.audit_anchor_seconds
         self._shared = database_settings.engine == "postgresql"
-        self._anchors: Anchors | None = None
+        self._anchors: Checkpoints | None = None
         self._running = False
         self._scope = trio.CancelScope()
         self._failure = ""
@@ -79,13 +77,13 @@ class Anchoring(ObservableComponent):
         self._running = True
         nursery.start_soon(self._keep)
 
-    def _made(self) -> Anchors:
+    def _made(self) -> Checkpoints:
         """Kept over restarts of the component: what was found wrong stays said. Blocks: it is imported
         when it is needed, which no boot waits for."""
         if self._anchors is None:
-            from novacron.cluster.anchors import Anchors
+            from novacron.cluster.checkpoints import Checkpoints
 
-            self._anchors = Anchors(
+            self._anchors = Checkpoints(
                 self._database,
                 self._security.audit,
                 str(self._identity.node_id),

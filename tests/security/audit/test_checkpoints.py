@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from novacron.data_directory import DataDirectory
-from novacron.security.audit.anchors import (
+from novacron.security.audit.checkpoints import (
     AnchorsInvalidError,
-    AuditAnchor,
+    AuditCheckpoint,
     read_anchors,
     read_anchors_file,
     stored_hash,
@@ -48,12 +48,14 @@ def written(root: Path, **options: Any) -> DataDirectory:
     return directory
 
 
-def anchors(directory: DataDirectory, *numbers: int) -> list[AuditAnchor]:
+def anchors(directory: DataDirectory, *numbers: int) -> list[AuditCheckpoint]:
     hashes = {record["seq"]: record["hash"] for record in records(directory)}
-    return [AuditAnchor(NODE_ID, seq, hashes[seq], 1_800_000_000.0 + 300 * seq) for seq in numbers]
+    return [
+        AuditCheckpoint(NODE_ID, seq, hashes[seq], 1_800_000_000.0 + 300 * seq) for seq in numbers
+    ]
 
 
-def check(directory: DataDirectory, held: list[AuditAnchor], **options: Any) -> Verification:
+def check(directory: DataDirectory, held: list[AuditCheckpoint], **options: Any) -> Verification:
     head = AuditHead(directory.secrets / "audit.head")
     return verify(directory.audit, head, anchors=held, **options)
 

@@ -1,40 +1,36 @@
-"""Where an audit log stood when, as noted outside of the node, and what a log says to that. Pure, but for
-:func:`stored_hash`.
+"""Checkpoints of the audit log kept outside the node, and how a log is verified against them.
 
-A record's hash covers every record before it. So one anchor that fits vouches for the whole log up to
-its record, and one that does not fit says that this record or one before it is not what it was.
+A record's hash covers every record before it. So a checkpoint that matches proves the whole log up
+to its record, and one that does not match shows that this record or an earlier one was changed.
+Commands, routes and the database call a checkpoint an *anchor*.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Iterable
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 from novacron import documents
 from novacron.errors import InvalidError, SecurityError
 from novacron.record import Record
-from novacron.security.audit.files import audit_files, first_seq
+from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.record import parse
-from novacron.security.audit.recovery import tail
 
 MOST_LISTED: Final = 5
-"""Anchors that do not fit and are told of one by one; after a rewritten chain none does, and the first
-says it all."""
-
-_MEANING: Final = (
-    "this record, or one before it, was made anew since; or somebody else wrote the anchor"
-)
+"""Mismatches that are listed one by one. After a rewrite none matches, and the first says it all."""
 
 
 class AnchorsInvalidError(SecurityError, InvalidError):
-    """What should be a list of anchors is none."""
+    """A list of checkpoints is unreadable or malformed."""
 
     code = "security.audit_anchors"
 
 
-class AuditAnchor(Record):
+class AuditCheckpoint(Record):
     """The log of *node_id* ended with the record *seq*, whose hash was *hash*."""
 
     node_id: str
@@ -51,7 +47,7 @@ class AuditAnchor(Record):
         return {"node_id": self.node_id, "seq": self.seq, "hash": self.hash, "recorded": self.when}
 
 
-def read_anchors(document: Any, where: str) -> list[AuditAnchor]:
+def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
     """The anchors in *document*, as ``novacron audit anchors --json`` prints it.
 
     Args:
@@ -66,27 +62,18 @@ def read_anchors(document: Any, where: str) -> list[AuditAnchor]:
     found = []
     for number, entry in enumerate(entries):
         try:
-            anchor = AuditAnchor(
-                entry["node_id"],
-                entry["seq"],
-                entry["hash"],
-                documents.from_text(entry["recorded"]),
-            )
+            fields = entry["node_id"], entry["seq"], entry["hash"]
+            if tuple(map(type, fields)) != (str, int, str):
+                raise TypeError
+            found.append(AuditCheckpoint(*fields, documents.from_text(entry["recorded"])))
         except (TypeError, KeyError, ValueError):
-            anchor = None
-        if (
-            anchor is None
-            or not isinstance(anchor.node_id, str)
-            or type(anchor.seq) is not int
-            or not isinstance(anchor.hash, str)
-        ):
-            raise _no_anchors(where, f"number {number} has not node_id, seq, hash and recorded")
-        found.append(anchor)
+            why = f"number {number} has not node_id, seq, hash and recorded"
+            raise _no_anchors(where, why) from None
     return found
 
 
-def read_anchors_file(path: Path) -> list[AuditAnchor]:
-    """Those in the file *path*.
+def read_anchors_file(path: Path) -> list[AuditCheckpoint]:
+    """The checkpoints in the file *path*.
 
     Raises:
       AnchorsInvalidError: it cannot be read, or holds something else.
@@ -109,21 +96,14 @@ def _no_anchors(where: str, why: str) -> AnchorsInvalidError:
     )
 
 
-class Misfit(Record):
-    """An anchor that the log contradicts."""
-
-    anchor: AuditAnchor
-    text: str
-
-
 class Comparison:
-    """Anchors of one node, held against its log while somebody reads that from its beginning.
+    """Compares one node's checkpoints with its log, while the log is read from its beginning.
 
     Args:
       after: Anchors up to the record with this number are left out.
     """
 
-    def __init__(self, anchors: Iterable[AuditAnchor], after: int = 0) -> None:
+    def __init__(self, anchors: Iterable[AuditCheckpoint], after: int = 0) -> None:
         self._given = sorted(
             {a for a in anchors if a.seq > after}, key=lambda a: (a.seq, a.recorded)
         )
@@ -131,14 +111,14 @@ class Comparison:
         self._found: dict[int, str] = {}
 
     def see(self, seq: int, hash: str) -> None:
-        """The log has a record *seq*, whose hash holds."""
+        """Note a record of the log whose own hash is right."""
         if seq in self._wanted:
             self._found[seq] = hash
 
     def judge(
         self, first: int | None, last: int, *, filtered: bool = False
-    ) -> tuple[dict[str, Any], list[Misfit]]:
-        """What is to be said, as a document and as what is wrong.
+    ) -> tuple[dict[str, Any], list[tuple[int, str]]]:
+        """A summary, and the findings: each with the number of its checkpoint's record, or 0.
 
         Args:
           first: The number of the first record; None: there is none.
@@ -150,21 +130,16 @@ class Comparison:
         beyond = [a for a in self._given if a.seq > last] if not filtered else []
         older = [a for a in self._given if first is not None and a.seq < first]
         newest = fitting[-1] if fitting else None
-        wrong = [Misfit(anchor, self._differs(anchor, fitting)) for anchor in differing]
-        if len(wrong) > MOST_LISTED:
-            more = len(wrong) - MOST_LISTED
-            last_one = differing[-1]
-            wrong[MOST_LISTED:] = [
-                Misfit(
-                    last_one, f"{more} more anchors up to this one, of {last_one.when}, do not fit"
-                )
-            ]
+        wrong = [(each.seq, self._differs(each, fitting)) for each in differing[:MOST_LISTED]]
+        if more := differing[MOST_LISTED:]:
+            text = f"{len(more)} more anchors up to this one, of {more[-1].when}, do not fit"
+            wrong.append((more[-1].seq, text))
         if beyond:
-            wrong.append(Misfit(beyond[-1], _beyond(beyond, last)))
+            wrong.append((beyond[-1].seq, _beyond(beyond[-1], last)))
         if not self._given:
-            wrong.append(Misfit(_NONE, "there is no anchor to hold the log against"))
+            wrong.append((0, "there is no anchor to hold the log against"))
         elif not fitting and not wrong:
-            wrong.append(Misfit(self._given[-1], _nothing_proven(self._given[-1], first)))
+            wrong.append((self._given[-1].seq, _nothing_proven(self._given[-1], first)))
         document = {
             "given": len(self._given),
             "comparable": bool(fitting or differing or beyond),
@@ -176,7 +151,7 @@ class Comparison:
         }
         return document, wrong
 
-    def _differs(self, anchor: AuditAnchor, fitting: list[AuditAnchor]) -> str:
+    def _differs(self, anchor: AuditCheckpoint, fitting: list[AuditCheckpoint]) -> str:
         before = [a for a in fitting if a.seq < anchor.seq]
         proven = (
             f"up to record {before[-1].seq}, anchored at {before[-1].when}, nothing was changed"
@@ -185,15 +160,12 @@ class Comparison:
         )
         return (
             f"the log has the hash {self._found[anchor.seq]} there, and {anchor.hash} was anchored "
-            f"at {anchor.when}: {_MEANING} ({proven})"
+            f"at {anchor.when}: this record, or one before it, was made anew since; or somebody "
+            f"else wrote the anchor ({proven})"
         )
 
 
-_NONE = AuditAnchor("", 0, "", 0.0)
-
-
-def _beyond(beyond: list[AuditAnchor], last: int) -> str:
-    newest = beyond[-1]
+def _beyond(newest: AuditCheckpoint, last: int) -> str:
     missing = f"{last + 1}" if newest.seq == last + 1 else f"{last + 1} to {newest.seq}"
     return (
         f"the log ends with record {last}, and {newest.seq} was anchored at {newest.when}: missing at "
@@ -201,7 +173,7 @@ def _beyond(beyond: list[AuditAnchor], last: int) -> str:
     )
 
 
-def _nothing_proven(newest: AuditAnchor, first: int | None) -> str:
+def _nothing_proven(newest: AuditCheckpoint, first: int | None) -> str:
     begins = "has no record" if first is None else f"begins with record {first}"
     return (
         f"the log {begins}, and the newest anchor is older, of {newest.when}, or its record is not "
@@ -223,26 +195,15 @@ def stored_hash(directory: Path, seq: int) -> str | None:
     holding = [path for path in files if first_seq(path) <= seq]
     if not holding:
         return None if files else ""
-    lines = tail(holding[-1]).split(b"\n")[:-1]
-    place = _seq(lines[-1]) - seq if lines else -1
-    if 0 <= place < len(lines):
-        return _hash(lines[-1 - place], seq)
-    place = seq - first_seq(holding[-1])
-    with holding[-1].open("rb") as file:
-        for number, line in enumerate(file):
-            if number == place:
-                return _hash(line.removesuffix(b"\n"), seq)
-    return ""
-
-
-def _seq(line: bytes) -> int:
-    try:
-        return int(parse(line)["seq"])
-    except ValueError:
-        return -1
-
-
-def _hash(line: bytes, seq: int) -> str:
+    path = holding[-1]
+    lines, from_end = tail(path), -1
+    with contextlib.suppress(ValueError):
+        from_end = last_record(path, lines)["seq"] - seq
+    if 0 <= from_end < len(lines):
+        line = lines[-1 - from_end]
+    else:
+        with path.open("rb") as file:
+            line = next(islice(file, seq - first_seq(path), None), b"").removesuffix(b"\n")
     try:
         record = parse(line)
     except ValueError:

@@ -2,29 +2,35 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from novacron import documents
+from novacron.address import join_address
 from novacron.cluster.authority_client import ask
 from novacron.cluster.errors import JoinAnswerError, LivedNodeError
 from novacron.config.schema import Settings
 from novacron.data_directory import DataDirectory
-from novacron.durable import fsync_directory, make_directory, write_durably
+from novacron.durable import fsync_directory
 from novacron.environment.identity import decode_identity, encode_identity, new_node_id
 from novacron.lock import DataDirectoryLock
 from novacron.record import Record
-from novacron.security.errors import CertificateError, RequestRefusedError, storage_failure
-from novacron.security.pki import inspection, joining
-from novacron.security.pki import roots as trust_roots
-from novacron.security.pki.join_token import JoinTokenText
+from novacron.security.errors import CertificateError, RequestRefusedError
+from novacron.security.pki import inspection, join_journal, trust_bundle
+from novacron.security.pki.join_journal import Asked, Granted
+from novacron.security.pki.join_tokens import JoinTokenText
 from novacron.security.pki.joined_material import check_granted, read_joined
-from novacron.security.pki.joining import Asked, Granted
 from novacron.security.pki.ledger import Ledger
 from novacron.security.pki.names import MOST_NAMES, canonical_name, certificate_names, is_usable
 from novacron.security.pki.requests import make_request
 from novacron.security.pki.revocations import check_list
+from novacron.security.storage import (
+    make_directories,
+    read_file,
+    write_file,
+)
 from novacron.units import NodeId
 
 CLOCKS_APART: Final = 60.0
@@ -86,15 +92,13 @@ def join(
             "authority issue it",
             key="security.certificate",
         )
-    lock = DataDirectoryLock(directory, "novacron join")
-    try:
-        make_directories(directory)
+    with prepared(directory, "novacron join"):
         had_authority = (directory.pki / "ca.key").exists()
-        joining.finish(directory)
+        join_journal.finish(directory)
         done = _already(directory, token, now())
         if done is not None:
             return done._replace(set_aside=had_authority)
-        _check_life(directory, force, now())
+        _check_no_dependents(directory, force, now())
         node_id = identity(directory, settings.system.node_id, now())
         wanted = certificate_names(
             settings.network.listen_address,
@@ -104,7 +108,9 @@ def join(
         more = tuple(map(canonical_name, names))
         every = _askable((*wanted, *more))
         asked = _asked(directory, node_id, token)
-        key = inspection.load_private_key(asked.key.encode(), str(joining.journal(directory)), "")
+        key = inspection.load_private_key(
+            asked.key.encode(), str(join_journal.journal(directory)), ""
+        )
         request = make_request(key, node_id, every)  # type: ignore[arg-type]
 
         def agree(presented: Sequence[Any]) -> None:
@@ -112,25 +118,23 @@ def join(
 
         answer, authority = ask(*address, token, request, now=now, agree=agree)
         granted = _granted(asked, answer, authority, address, more, now())
-        joining.write_granted(directory, granted)
-        joining.finish(directory)
+        join_journal.write_granted(directory, granted)
+        join_journal.finish(directory)
         done = _already(directory, token, now())
         assert done is not None
         return done._replace(
             set_aside=had_authority, clocks_apart=_clocks_apart(answer.get("time"), now())
         )
-    finally:
-        lock.release()
 
 
 def _already(directory: DataDirectory, token: JoinTokenText, now: float) -> Outcome | None:
-    """What has come of a join with *token*, where that has happened and is of use still."""
+    """The outcome of an earlier join with *token*, if its certificate is still valid."""
     joined = read_joined(directory)
     if joined is None or (joined.token, joined.authority) != (token.id, token.authority):
         return None
     path = directory.pki / "node.pem"
     try:
-        certificate = inspection.load_certificates(path.read_bytes(), str(path), "")[0]
+        certificate = inspection.load_certificates(path.read_bytes(), str(path))[0]
     except (OSError, CertificateError):
         return None
     not_after = certificate.not_valid_after_utc.timestamp()
@@ -149,18 +153,16 @@ def _already(directory: DataDirectory, token: JoinTokenText, now: float) -> Outc
     )
 
 
-def make_directories(directory: DataDirectory) -> None:
-    """Those that a node's security needs.
-
-    Raises:
-      StorageFailedError: the disk refuses.
-    """
-    for path in (directory.secrets, directory.pki, directory.audit):
-        try:
-            make_directory(path)
-        except OSError as exc:
-            raise storage_failure("create", path, exc) from exc
-    fsync_directory(directory.root)
+@contextlib.contextmanager
+def prepared(directory: DataDirectory, command: str) -> Iterator[None]:
+    """Keep a node from starting while *command* works, and create the directories that it needs."""
+    lock = DataDirectoryLock(directory, command)
+    try:
+        make_directories(directory)
+        fsync_directory(directory.root)
+        yield
+    finally:
+        lock.release()
 
 
 def _check_left(
@@ -173,7 +175,7 @@ def _check_left(
         return
     path = directory.pki / "ca.pem"
     try:
-        roots = inspection.load_certificates(path.read_bytes(), str(path), "")
+        roots = inspection.load_certificates(path.read_bytes(), str(path))
     except (OSError, CertificateError):
         roots = []
     for each in (*roots, *presented):
@@ -188,7 +190,7 @@ def _check_left(
     )
 
 
-def _check_life(directory: DataDirectory, force: bool, now: float) -> None:
+def _check_no_dependents(directory: DataDirectory, force: bool, now: float) -> None:
     if not (directory.pki / "ca.key").exists():
         return
     others = {entry.node_id for entry in Ledger(directory).read() if entry.live(now)}
@@ -211,17 +213,12 @@ def identity(directory: DataDirectory, configured: str | None, now: float) -> st
       StorageFailedError: the disk refuses.
     """
     path = directory.identity
-    try:
-        stored = str(decode_identity(path.read_bytes()))
-    except FileNotFoundError:
+    if (data := read_file(path)) is None:
         node_id = NodeId(configured or new_node_id())
-        try:
-            write_durably(path, encode_identity(node_id, round(now, 3)))
-        except OSError as exc:
-            raise storage_failure("write", path, exc) from exc
-        return str(node_id)
-    except OSError as exc:
-        raise storage_failure("read", path, exc) from exc
+        write_file(path, encode_identity(node_id, round(now, 3)))
+        return node_id
+    try:
+        stored = decode_identity(data)
     except ValueError as exc:
         raise CertificateError(
             f"cannot read the node's identity {path}",
@@ -256,22 +253,14 @@ def _askable(names: Sequence[str]) -> tuple[str, ...]:
 def _asked(directory: DataDirectory, node_id: str, token: JoinTokenText) -> Asked:
     """The key to ask with: that of an attempt that was cut short, or a new one, which is on disk
     before anybody hears of it."""
-    found = joining.read_asked(directory)
+    found = join_journal.read_asked(directory)
     if found is not None and (found.node_id, found.authority) == (node_id, token.authority):
-        asked = found._replace(token=token.id)
-        if asked != found:
-            joining.write_asked(directory, asked)
-        return asked
-    from cryptography.hazmat.primitives import serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-
-    key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
-    asked = Asked(node_id, token.authority, key.decode(), token.id)
-    joining.write_asked(directory, asked)
+        key = found.key
+    else:
+        key = inspection.private_bytes(inspection.new_key()).decode()
+    asked = Asked(node_id, token.authority, key, token.id)
+    if asked != found:
+        join_journal.write_asked(directory, asked)
     return asked
 
 
@@ -283,8 +272,8 @@ def _granted(
     names: tuple[str, ...],
     now: float,
 ) -> Granted:
-    """What was granted, none of it believed before it was held against the token and the key."""
-    where = _written(*address)
+    """The authority's answer, after every part of it was checked against the token and the key."""
+    where = join_address(*address)
     try:
         certificate, offered = str(answer["certificate"]), str(answer["authority"])
         revocations = str(answer["revocations"])
@@ -295,45 +284,26 @@ def _granted(
             why="a part of it is missing",
             remedy="check that both nodes run the same version",
         ) from exc
-    document = trust_roots.read(offered.encode(), f"the list of authorities of {where}")
-    if document is not None:
+    bundle = trust_bundle.read(offered.encode(), f"the list of authorities of {where}")
+    if bundle is not None:
         # As every node takes it: by the word of the authority that is trusted, here for its token.
-        document = trust_roots.check(document.block(), [authority], now)
-        offered = document.bundle().decode()
+        bundle = trust_bundle.check(bundle.block(), [authority], now)
+        offered = bundle.pem().decode()
     roots = [
         root
-        for root in inspection.load_certificates(offered.encode(), f"the authority of {where}", "")
-        if document is not None or inspection.key_hash(root.public_key()) == asked.authority
+        for root in inspection.load_certificates(offered.encode(), f"the authority of {where}")
+        if bundle is not None or inspection.key_hash(root.public_key()) == asked.authority
     ] or [authority]
-    check_granted(
-        certificate.encode(),
-        asked.key.encode(),
-        roots,
-        asked.node_id,
-        f"the certificate that {where} has issued",
-        now,
-    )
+    issued = f"the certificate that {where} has issued"
+    check_granted(certificate.encode(), asked.key.encode(), roots, asked.node_id, issued, now)
     if revocations:
         check_list(revocations.encode(), roots)
-    from cryptography.hazmat.primitives.serialization import Encoding
-
-    pem = "".join(root.public_bytes(Encoding.PEM).decode() for root in roots)
-    if document is not None:
-        pem = offered
-    peer = _peer(str(answer.get("peer") or ""), address[0])
+    pem = offered if bundle is not None else b"".join(map(inspection.as_pem, roots)).decode()
+    peer = str(answer.get("peer") or "")
+    if peer.startswith(":"):
+        # A node that listens on every address says only its port; the host is the one just reached.
+        peer = join_address(address[0], None) + peer
     return Granted(asked, certificate, pem, revocations, where, now, left_out, names, peer)
-
-
-def _written(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _peer(said: str, host: str) -> str:
-    """A node that listens on every address says only the port; where it was reached now it will be
-    reached again."""
-    if not said.startswith(":"):
-        return said
-    return f"[{host}]{said}" if ":" in host else f"{host}{said}"
 
 
 def _clocks_apart(said: Any, now: float) -> float | None:

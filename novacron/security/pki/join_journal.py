@@ -1,4 +1,4 @@
-"""The steps of a join that outlive a crash: ``pki/joining.json``.
+"""The journal that lets a join survive a crash: ``pki/joining.json``.
 
 Two states. *asked*: the key for which a certificate is asked for, kept so that an answer that was
 lost can be had again (the token is used up by that key). *granted*: everything that the node will
@@ -9,18 +9,19 @@ set aside in ``quarantine/``, never removed.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory, remove_durably, write_durably
 from novacron.record import Record
-from novacron.security.errors import storage_failure
 from novacron.security.keys.references import register
 from novacron.security.pki.joined_material import Joined
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from novacron.security.storage import (
+    disk_errors,
+    read_document,
+    write_document,
+)
 
 
 class Asked(Record):
@@ -54,12 +55,9 @@ def journal(directory: DataDirectory) -> Path:
 
 
 def read_asked(directory: DataDirectory) -> Asked | None:
-    """What an earlier attempt had begun to ask; None where there is nothing usable."""
-    body = _read(directory)
+    """The request of an earlier attempt; None if there is no usable one."""
     try:
-        if body is None or body["state"] != "asked":
-            return None
-        asked = Asked._read(body["asked"])
+        asked = Asked._read(_read(directory)["asked"])
     except (KeyError, TypeError):
         return None
     register(asked.key)
@@ -67,11 +65,7 @@ def read_asked(directory: DataDirectory) -> Asked | None:
 
 
 def write_asked(directory: DataDirectory, asked: Asked) -> None:
-    """
-    Raises:
-      StorageFailedError: the disk refuses.
-    """
-    _write(directory, {"state": "asked", "asked": asked._asdict()})
+    write_document(journal(directory), {"version": 1, "state": "asked", "asked": asked._asdict()})
 
 
 def write_granted(directory: DataDirectory, granted: Granted) -> None:
@@ -81,7 +75,7 @@ def write_granted(directory: DataDirectory, granted: Granted) -> None:
       StorageFailedError: the disk refuses; the same can be asked for again.
     """
     body = {**granted._asdict(), "asked": granted.asked._asdict()}
-    _write(directory, {"state": "granted", "granted": body})
+    write_document(journal(directory), {"version": 1, "state": "granted", "granted": body})
 
 
 def finish(directory: DataDirectory) -> bool:
@@ -91,19 +85,9 @@ def finish(directory: DataDirectory) -> bool:
     Raises:
       StorageFailedError: the disk refuses; the next one goes on.
     """
-    body = _read(directory)
     try:
-        if body is None or body["state"] != "granted":
-            return False
-        fields = body["granted"]
-        granted = Granted._read(
-            {
-                **fields,
-                "asked": Asked._read(fields["asked"]),
-                "left_out": tuple(fields["left_out"]),
-                "names": tuple(fields["names"]),
-            }
-        )
+        fields = _read(directory)["granted"]
+        granted = Granted._read({**fields, "asked": Asked._read(fields["asked"])})
     except (KeyError, TypeError):
         return False
     register(granted.asked.key)
@@ -123,7 +107,7 @@ def finish(directory: DataDirectory) -> bool:
         pki / "node.pem": ((granted.asked.key + granted.certificate).encode(), 0o600),
         pki / "joined.json": (joined.encode(), 0o600),
     }
-    try:
+    with disk_errors("write", pki):
         for path in (
             pki / "ca.key",
             *pki.glob("ca-*.key"),
@@ -140,27 +124,12 @@ def finish(directory: DataDirectory) -> bool:
                 write_durably(path, data, mode=mode)
         remove_durably(journal(directory))
         fsync_directory(pki)
-    except OSError as exc:
-        raise storage_failure("write", pki, exc) from exc
     return True
 
 
-def _read(directory: DataDirectory) -> dict[str, Any] | None:
-    path = journal(directory)
+def _read(directory: DataDirectory) -> dict[str, Any]:
     try:
-        return documents.decode(path.read_bytes())
-    except FileNotFoundError:
-        return None
-    except OSError as exc:
-        raise storage_failure("read", path, exc) from exc
+        return read_document(journal(directory)) or {}
     except ValueError:
         # Written in one piece, so this is damage from outside; what it said can be asked again.
-        return None
-
-
-def _write(directory: DataDirectory, body: dict[str, Any]) -> None:
-    path = journal(directory)
-    try:
-        write_durably(path, documents.encode({"version": 1, **body}), mode=0o600)
-    except OSError as exc:
-        raise storage_failure("write", path, exc) from exc
+        return {}

@@ -1,0 +1,135 @@
+"""Reading, writing and locking the files that the node and the command line both change.
+
+Every function blocks. A failure of the disk is raised as StorageFailedError, with a remedy.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import fcntl
+import os
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, TypeVar
+
+from novacron import documents
+from novacron.data_directory import DataDirectory
+from novacron.durable import make_directory, write_durably
+from novacron.record import Record
+from novacron.security.errors import LockedError, storage_failure
+
+R = TypeVar("R", bound=Record)
+
+_CONVERTERS: dict[str, Callable[[Any], Any]] = {
+    "str": str,
+    "int": int,
+    "float": float,
+    "bytes": lambda text: base64.b64decode(text, validate=True),
+    "tuple[str, ...]": lambda items: tuple(map(str, items)),
+}
+"""From JSON to the field of a record, by the field's annotation."""
+
+_PATIENCE = 5.0
+"""Seconds. A holder writes one small file; one that takes longer hangs on its disk."""
+
+
+@contextlib.contextmanager
+def held(path: Path, *, patience: float = _PATIENCE) -> Iterator[None]:
+    """Hold an exclusive ``flock`` on *path*, which is created and never removed: removing a lock
+    file lets two processes lock two different files of the same name.
+
+    Blocks up to *patience* seconds: call it in a worker thread.
+
+    Raises:
+      LockedError: somebody else held it all that time.
+      StorageFailedError: the file cannot be created.
+    """
+    with disk_errors("lock", path):
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        deadline = time.monotonic() + patience
+        while True:
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if time.monotonic() >= deadline:
+                    raise LockedError(
+                        f"cannot lock {path}",
+                        why=f"another process has held it for {patience:g} s",
+                        remedy="see which with `fuser` on that file, and end it if it hangs",
+                    ) from None
+                # Polled, since a blocking flock has no deadline and cannot be interrupted.
+                time.sleep(0.01)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextlib.contextmanager
+def disk_errors(verb: str, path: Path) -> Iterator[None]:
+    """Turn an OSError into StorageFailedError: "cannot *verb* *path*"."""
+    try:
+        yield
+    except OSError as exc:
+        raise storage_failure(verb, path, exc) from exc
+
+
+def read_file(path: Path) -> bytes | None:
+    """The content of *path*; None if there is no such file."""
+    with disk_errors("read", path), contextlib.suppress(FileNotFoundError):
+        return path.read_bytes()
+    return None
+
+
+def write_file(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Replace *path* durably. After a failure the old content is still there."""
+    with disk_errors("write", path):
+        write_durably(path, data, mode=mode)
+
+
+def read_document(path: Path, *versions: int) -> dict[str, Any] | None:
+    """The body of a JSON file with a checksum; None if there is no such file.
+
+    Raises:
+      ValueError: the file is damaged, or *versions* are given and it has another one.
+    """
+    data = read_file(path)
+    if data is None:
+        return None
+    body = documents.decode(data)
+    if versions and body.get("version") not in versions:
+        raise ValueError(f"its version is not {' or '.join(map(str, versions))}")
+    return body
+
+
+def write_document(path: Path, body: dict[str, Any]) -> None:
+    write_file(path, documents.encode(body))
+
+
+def read_record(kind: type[R], entry: Any, **given: Any) -> R:
+    """A record from the JSON object *entry*, which must have every field that is not *given*.
+
+    Raises:
+      ValueError: a field is missing or wrong.
+    """
+    try:
+        for name, annotation in kind.__annotations__.items():
+            if name not in given:
+                plain, optional, _ = annotation.partition(" | None")
+                value = entry[name]
+                given[name] = None if optional and value is None else _CONVERTERS[plain](value)
+    except (KeyError, TypeError, ValueError) as exc:
+        raise ValueError("a field is missing or wrong") from exc
+    return kind(**given)
+
+
+def make_directories(directory: DataDirectory) -> tuple[Path, ...]:
+    """Create the directories for secrets, certificates and the audit log; returns them."""
+    paths = (directory.secrets, directory.pki, directory.audit)
+    for path in paths:
+        with disk_errors("create", path):
+            make_directory(path)
+    return paths
