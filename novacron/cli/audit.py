@@ -28,9 +28,7 @@ from novacron.cli.tables import as_json, table
 from novacron.security.audit.export import FORMATS, Selection, header, render
 from novacron.security.audit.files import audit_files
 from novacron.security.audit.record import COLUMNS
-from novacron.security.storage import (
-    disk_errors,
-)
+from novacron.security.storage import disk_errors
 
 
 def register(subparsers: Subparsers) -> None:
@@ -236,7 +234,7 @@ def _copy(
 ) -> tuple[int, int]:
     """The records that were written, and the lines that could not be."""
     selection, version = _selection(args), release()
-    # A copy of everything has the damaged lines too: whoever verifies it must find them.
+    # A copy of everything has the damaged lines too: a verification must find them.
     faithful = args.format == "jsonl" and selection.is_everything
     count = damaged = 0
     write(header(args.format).encode())

@@ -37,7 +37,7 @@ CONNECT_TIMEOUT: Final = 10.0
 ANSWER_TIMEOUT: Final = 35.0
 """Seconds for the answer: ``api.request_timeout`` of the other side, and a little."""
 WHOLE_TIMEOUT: Final = 60.0
-"""Seconds for all that comes after the connection. The others count from byte to byte, and whoever sends
+"""Seconds for all that comes after the connection. The others count from byte to byte, and a server that sends
 one now and then would hold this command, and the data directory with it, for ever."""
 MAX_ANSWER: Final = 2 * 1024 * 1024
 """Bytes: certificates are 2 KiB; the list of revoked ones may be 650 KiB as PEM."""
@@ -194,7 +194,7 @@ def _presented(tls: ssl.SSLSocket) -> list[bytes]:
 
 
 _DER: Final = 2
-"""What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
+"""Python's ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
 
 
 def check_presented(

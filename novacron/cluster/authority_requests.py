@@ -28,9 +28,7 @@ from novacron.security.errors import NotAuthorityError, RequestRefusedError
 from novacron.security.keys.references import register
 from novacron.security.pki.certificates import PeerIdentity
 from novacron.security.pki.trust_bundle import ISSUING, SETTLED
-from novacron.security.storage import (
-    read_file,
-)
+from novacron.security.storage import read_file
 
 if TYPE_CHECKING:
     from novacron.security.pki.joined_material import JoinedMaterial
@@ -46,7 +44,7 @@ MOST_ASKED: Final = 8
 LOOK_EVERY: Final = 60.0
 """Seconds between looks at the clock, which may be set at any time."""
 JITTER: Final = 0.1
-"""Of the time between when a certificate is due and when it ends: a cluster that was set up in one
+"""A renewal is put off by up to this share of its window: a cluster that was set up in one
 hour is not renewed in one."""
 RETRY: Final = RetryPolicy(delay=30.0, factor=2.0, max_delay=3600.0, jitter=0.25, reset_after=0.0)
 """A renewal has thirty days, and a peer that comes back is asked at once."""

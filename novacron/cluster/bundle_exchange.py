@@ -92,7 +92,7 @@ class BundleExchange:
             return
         data = await session.request(ROOTS, b"", within=ASK_TIMEOUT)
         try:
-            newer = await trio.to_thread.run_sync(certificates.joined.install_roots, data)
+            newer = await trio.to_thread.run_sync(certificates.joined.install_bundle, data)
         except SecurityError:
             _OFFERED.inc("refused")
             raise

@@ -1,4 +1,4 @@
-"""What can go wrong between a node and the authority it joins."""
+"""The errors between a node and the authority it joins."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class AuthorityUnreachableError(NetworkError, TransientError):
 
 
 class NotTheInterfaceError(NetworkError, InvalidError):
-    """What answers at the address is not the REST interface of an authority's node."""
+    """The service at the address is not the REST interface of an authority's node."""
 
     code: ClassVar[str] = "trust.wrong_address"
 

@@ -26,11 +26,7 @@ from novacron.security.pki.ledger import Ledger
 from novacron.security.pki.names import MOST_NAMES, canonical_name, certificate_names, is_usable
 from novacron.security.pki.requests import make_request
 from novacron.security.pki.revocations import check_list
-from novacron.security.storage import (
-    make_directories,
-    read_file,
-    write_file,
-)
+from novacron.security.storage import make_directories, read_file, write_file
 from novacron.units import NodeId
 
 CLOCKS_APART: Final = 60.0

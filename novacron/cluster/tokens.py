@@ -80,7 +80,7 @@ class _UnknownToken(Exception):
 
 
 class _Known(Record):
-    """What was read of a token, and when, by the monotonic clock."""
+    """A token as it was read, and when, by the monotonic clock."""
 
     token: Token
     fingerprint: bytes
@@ -88,7 +88,7 @@ class _Known(Record):
 
 
 class TokenCache(Protocol):
-    """What this needs of a :class:`novacron.cache.CacheStore`."""
+    """The part of :class:`novacron.cache.CacheStore` that is used here."""
 
     async def get(self, key: str) -> bytes | None: ...
     async def delete(self, key: str) -> bool: ...
@@ -258,7 +258,7 @@ class ClusterTokens:
         created_by: str,
     ) -> CreatedToken:
         """Make a token that every node takes from now on. *created_by*: as the audit log names
-        whoever asked.
+        the caller.
 
         Raises:
           TokenInvalidError, TokenLimitError: as for a node's own.

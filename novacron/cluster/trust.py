@@ -17,7 +17,7 @@ import trio
 
 from novacron.cluster import messages
 from novacron.cluster.bundle_exchange import ASK_TIMEOUT, BundleExchange, record_change
-from novacron.cluster.messages import AUTHORITY, REVOKED, STATE, State, pack, unpack
+from novacron.cluster.messages import State, pack, unpack
 from novacron.component import (
     HEALTHY,
     Criticality,
@@ -98,9 +98,9 @@ class Trust(ObservableComponent):
 
     def _handlers(self) -> Mapping[str, Any]:
         return {
-            STATE: self._hear_state,
-            REVOKED: self._give_list,
-            AUTHORITY: self._give_authority,
+            messages.STATE: self._hear_state,
+            messages.REVOKED: self._give_list,
+            messages.AUTHORITY: self._give_authority,
             messages.ROOTS: self._bundles.give,
             messages.SIGN: partial(self._answer, messages.SIGN),
             messages.REPORT: partial(self._answer, messages.REPORT),
@@ -203,7 +203,7 @@ class Trust(ObservableComponent):
 
     async def _exchange(self, session: PeerSession) -> None:
         try:
-            body = await session.request(STATE, pack(self._state()), within=ASK_TIMEOUT)
+            body = await session.request(messages.STATE, pack(self._state()), within=ASK_TIMEOUT)
             state = unpack(State, body)
         except NovaCronError as exc:
             # One that stops, or that is of a version before there was this.
@@ -279,7 +279,7 @@ class Trust(ObservableComponent):
         async with self._pulling:
             if number <= revocations.current.number:
                 return
-            data = await session.request(REVOKED, b"", within=ASK_TIMEOUT)
+            data = await session.request(messages.REVOKED, b"", within=ASK_TIMEOUT)
             try:
                 newer = await trio.to_thread.run_sync(revocations.offer_blocking, data)
             except SecurityError:
@@ -300,7 +300,7 @@ class Trust(ObservableComponent):
             return
         done = self._compared[session] = trio.Event()
         try:
-            data = await session.request(REVOKED, b"", within=ASK_TIMEOUT)
+            data = await session.request(messages.REVOKED, b"", within=ASK_TIMEOUT)
             differs = data not in (b"", self._security.certificates.revocations.current.pem)
             if differs and await trio.to_thread.run_sync(self._taken_back, data):
                 logger.warning(
@@ -383,7 +383,7 @@ class Trust(ObservableComponent):
         if joined is None:
             return
         async with self._pulling:
-            data = await session.request(AUTHORITY, b"", within=ASK_TIMEOUT)
+            data = await session.request(messages.AUTHORITY, b"", within=ASK_TIMEOUT)
             newer = await trio.to_thread.run_sync(joined.install_authority, data)
         if newer:
             await self._security.renew_certificate(force=False)

@@ -12,10 +12,7 @@ from collections.abc import Callable
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.security.storage import (
-    read_document,
-    write_document,
-)
+from novacron.security.storage import read_document, write_document
 
 
 class ClockRecord:

@@ -41,18 +41,12 @@ from novacron.environment.identity import Identity
 from novacron.security.access.tokens import Tokens
 from novacron.security.audit.log import AuditLog
 from novacron.security.clock import ClockRecord
-from novacron.security.errors import (
-    AuditUnavailableError,
-    ClockSetBackError,
-    StorageFailedError,
-)
+from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import ModuleOptions
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.names import certificate_names
-from novacron.security.storage import (
-    make_directories,
-)
+from novacron.security.storage import make_directories
 
 if TYPE_CHECKING:
     from novacron.security.pki.issuer import Issuer

@@ -1,4 +1,4 @@
-"""What can go wrong with keys, certificates, tokens and the audit log."""
+"""The errors of keys, certificates, tokens and the audit log."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class RequestRefusedError(SecurityError, InvalidError):
 
 
 class JoinConflictError(SecurityError, ConflictError):
-    """A join meets what is there: another node of that id, or a life this node has had."""
+    """The node's id or key belongs to another node already."""
 
     code: ClassVar[str] = "security.join"
 
@@ -123,13 +123,13 @@ class NotAuthorityError(SecurityError, ConflictError):
 
 
 class RevocationListError(SecurityError, InvalidError):
-    """A revocation list that is not to be believed."""
+    """A revocation list is damaged, too large, or not signed by the authority."""
 
     code: ClassVar[str] = "security.revocation_list"
 
 
 class TrustBundleError(SecurityError, InvalidError):
-    """A list of the cluster's authorities that is not to be believed."""
+    """A trust bundle is damaged, or not signed by every trusted authority."""
 
     code: ClassVar[str] = "security.roots"
 

@@ -348,9 +348,9 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
             assert joined is not None
             if why:
                 with pytest.raises(NovaCronError, match=why):
-                    joined.install_roots(lie)
+                    joined.install_bundle(lie)
             else:
-                assert joined.install_roots(lie) is False
+                assert joined.install_bundle(lie) is False
         assert trust_bundle.read(present) == document
 
 

@@ -163,10 +163,10 @@ def test_of_what_came_with_a_renewal_the_true_handover_alone_is_kept(
         holder.authority.key_of(new).public_key(), NOW, 300.0, NOW + 86400.0
     )
     key, pem = new_key()
-    assert mine.install_roots(holder.authority.path.read_bytes())
+    assert mine.install_bundle(holder.authority.path.read_bytes())
     if finished:
         holder.step("finish")
-        assert mine.install_roots(holder.authority.path.read_bytes())
+        assert mine.install_bundle(holder.authority.path.read_bytes())
     grant = holder.issuer.renew(OTHER, "0", make_request(key, OTHER, ("localhost",)))
     leaf, true = (
         each.public_bytes(Encoding.PEM)
@@ -188,7 +188,7 @@ def test_a_renewed_certificate_of_a_listed_authority_goes_out_as_a_newer_list(
     mine = opened(directory)
     assert mine.joined is not None
     holder.step("begin")
-    assert mine.joined.install_roots(holder.authority.path.read_bytes())
+    assert mine.joined.install_bundle(holder.authority.path.read_bytes())
     before = holder.authority.certificates()
     data = holder.authority.ensure(holder.own.node_id, NOW, 36500 * 86400.0, 300.0)
     after = holder.authority.certificates()
@@ -197,8 +197,8 @@ def test_a_renewed_certificate_of_a_listed_authority_goes_out_as_a_newer_list(
     document = trust_bundle.read(data)
     assert document is not None
     assert document.number == 2
-    assert mine.joined.install_roots(data)
-    assert not mine.joined.install_roots(data)
+    assert mine.joined.install_bundle(data)
+    assert not mine.joined.install_bundle(data)
     # What told a node of a renewed certificate before there was a list tells it nothing now.
     assert not mine.joined.install_authority(data)
 

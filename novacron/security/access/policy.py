@@ -22,7 +22,7 @@ from novacron.security.access.roles import Principal, Role
 
 
 class Rule(Record):
-    """What an action needs."""
+    """The role that an action needs."""
 
     role: Role | None
     """The least role of a person or program; None: no such role will do."""
@@ -46,7 +46,7 @@ RULES: dict[str, Rule] = {
     "boot.read": Rule(Role.VIEWER),
     "alert.read": Rule(Role.VIEWER),
     "alert.test": Rule(Role.OPERATOR, changes=True),
-    # Addresses, paths and references to secrets: not secret, but a map for whoever breaks in.
+    # Addresses, paths and references to secrets: not secret, but a map for an intruder.
     "configuration.read": Rule(Role.OPERATOR),
     "environment.read": Rule(Role.VIEWER),
     "environment.refresh": Rule(Role.OPERATOR, changes=True),
@@ -134,7 +134,7 @@ RULES: dict[str, Rule] = {
     "state.gossip": Rule(None, node=True),
     "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
-    # Which cached values have changed: whoever says so has them made anew.
+    # Which cached values have changed: the worst a peer can cause is a reload.
     "cache.changed": Rule(None, node=True),
     # Which authorities are trusted, signed by them; and, signed by each node, that it trusts them.
     "trust.roots": Rule(None, node=True),
@@ -189,7 +189,7 @@ class Decision(Record):
     allowed: bool
     action: str
     why: str
-    """Which rule decided, as a sentence for people."""
+    """The rule that decided, as a sentence for people."""
     remedy: str = ""
 
 

@@ -21,7 +21,7 @@ LONGEST_PATTERN = 512
 _TENANT = re.compile(r"[A-Za-z0-9._-]{1,64}|[A-Za-z0-9._-]{0,63}\*")
 
 KINDS = ("tenant", "directory")
-"""What can be named, and is asked about by :func:`novacron.security.access.policy.decide`."""
+"""The kinds of resource that a token can be narrowed to."""
 
 
 def tenant(name: str) -> str:

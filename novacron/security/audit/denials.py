@@ -23,7 +23,7 @@ NAMED = 20
 
 
 class DenialBudget:
-    """What may still be recorded in this window, and what was counted instead."""
+    """The denials recorded in this window, and those that were only counted."""
 
     def __init__(self) -> None:
         self._started = float("-inf")

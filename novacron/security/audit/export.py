@@ -31,7 +31,7 @@ _NOTABLE = ("audit.restarted", "audit.head_rebuilt", "audit.repaired", "audit.lo
 
 
 class Selection(Record):
-    """Which records: those that fit all of it. Empty texts and None fit everything."""
+    """A filter for records; every field must fit. Empty texts and None fit everything."""
 
     after: int = 0
     since: float | None = None
@@ -70,7 +70,7 @@ class Selection(Record):
 
 
 def header(format: str) -> str:
-    """What stands before the first record."""
+    """The text before the first record."""
     return _row(COLUMNS) if format == "csv" else ""
 
 

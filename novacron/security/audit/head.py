@@ -14,9 +14,7 @@ from pathlib import Path
 from novacron import documents
 from novacron.durable import write_durably
 from novacron.record import Record
-from novacron.security.storage import (
-    read_record,
-)
+from novacron.security.storage import read_record
 
 SLOT_BYTES = 512
 """A disk sector, which is written whole or not at all."""

@@ -34,10 +34,7 @@ from novacron.security.errors import (
     StorageFailedError,
     storage_failure,
 )
-from novacron.security.storage import (
-    disk_errors,
-    held,
-)
+from novacron.security.storage import disk_errors, held
 
 if TYPE_CHECKING:
     import trio
@@ -108,7 +105,7 @@ class AuditLog:
     def open_blocking(self) -> list[str]:
         """Find the end of the log and repair what a crash left; returns warnings.
 
-        A log that was changed is left as it is, evidence for whoever looks, and continued in a new
+        A log that was changed is left as it is, as evidence, and continued in a new
         file whose first record says so.
 
         Raises:

@@ -37,7 +37,7 @@ class AuditPosition(Record):
 
 
 def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[str], Events]:
-    """Where to go on, warnings for the operator, and events to record first.
+    """The end of the log, warnings for the operator, and events to record first.
 
     The caller holds the log's lock.
 
@@ -82,7 +82,7 @@ def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[s
 
 
 def _end(files: list[Path], slot: HeadSlot | None) -> tuple[str, int, str]:
-    """What is wrong with the end of the log (empty: nothing), and its last record."""
+    """The fault at the end of the log (empty if none), and its last record."""
     if not files:
         if slot is not None and slot.seq > 0:
             return f"its files are gone, which held {slot.seq} records", 0, ""

@@ -16,10 +16,7 @@ from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.head import AuditHead, HeadSlot
 from novacron.security.audit.record import GENESIS, LONGEST_LINE, parse
 from novacron.security.audit.retention import boundaries
-from novacron.security.storage import (
-    disk_errors,
-    held,
-)
+from novacron.security.storage import disk_errors, held
 
 _ATTEMPTS = 3
 _MOST_PROBLEMS = 100

@@ -14,9 +14,7 @@ from novacron import documents
 from novacron.security.errors import KeyringError
 from novacron.security.keys.master import Slot
 from novacron.security.keys.ring_key import RingKey
-from novacron.security.storage import (
-    disk_errors,
-)
+from novacron.security.storage import disk_errors
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

@@ -23,10 +23,7 @@ from novacron.security.keys.references import (
     read_secret,
     register,
 )
-from novacron.security.storage import (
-    disk_errors,
-    write_file,
-)
+from novacron.security.storage import disk_errors, write_file
 
 if TYPE_CHECKING:
     from novacron.security.keys.pkcs11 import KeyModule

@@ -32,10 +32,7 @@ from novacron.security.keys.master import ModuleOptions
 from novacron.security.keys.pkcs11_failures import failure, worth_repeating
 from novacron.security.keys.pkcs11_uri import KeyUri
 from novacron.security.keys.references import environment_of_children, read_secret
-from novacron.security.storage import (
-    disk_errors,
-    write_document,
-)
+from novacron.security.storage import disk_errors, write_document
 
 _PROGRAM = Path(__file__).with_name("pkcs11_process.py")
 _GRACE = 1.0
@@ -84,7 +81,7 @@ class KeyModule:
         return base64.b64decode(sealed)
 
     def decrypt(self, sealed: Sequence[bytes], context: str) -> list[bytes | None]:
-        """What each of *sealed* holds, None for what this key has not sealed. Raises like
+        """The plaintext of each of *sealed*, or None if this key has not sealed it. Raises like
         :meth:`encrypt`."""
         wanted = [
             {"do": "decrypt", "data": base64.b64encode(one).decode(), "context": context}

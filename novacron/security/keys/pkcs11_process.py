@@ -18,7 +18,7 @@ _PROBE_BYTES = 32
 
 
 class Refusal(Exception):
-    """What the other side turns into a message: a word for the kind, and details."""
+    """A kind of failure and its details; ``pkcs11_failures.py`` has the message for each kind."""
 
     def __init__(self, kind: str, **details: Any) -> None:
         super().__init__(kind)

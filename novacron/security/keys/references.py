@@ -121,7 +121,7 @@ def read_secret(
 
 
 def secret_path(reference: str, *, key: str, environ: Mapping[str, str] | None = None) -> Path:
-    """Where a ``file:`` or ``credential:`` reference leads.
+    """The file of a ``file:`` or ``credential:`` reference.
 
     Raises:
       SecretReferenceError: no credentials were passed, or the name is no file name.

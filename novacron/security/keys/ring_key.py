@@ -11,7 +11,7 @@ RING_KEY_BYTES = 32
 
 
 class RingKey:
-    """What is derived from one ring key.
+    """A ring key, and the keys derived from it.
 
     Each use has a key of its own (NIST SP 800-108 in spirit: HMAC with a label), so that the MAC in
     the file says nothing about the key that wraps.

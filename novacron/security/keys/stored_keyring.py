@@ -23,10 +23,7 @@ from novacron.security.keys.keyring_file import DataKey, KeyringContent
 from novacron.security.keys.master import MasterKey, ModuleOptions, Slot
 from novacron.security.keys.master_source import MasterKeySource
 from novacron.security.keys.ring_key import RingKey
-from novacron.security.storage import (
-    held,
-    write_file,
-)
+from novacron.security.storage import held, write_file
 
 _LOG = logging.getLogger("novacron.security")
 
@@ -145,7 +142,7 @@ class StoredKeyring:
         """Finish a rotation of the master key: the one in use becomes the only one that opens the
         keyring, if it is the new one. Blocks. Returns whether there was something to finish.
 
-        The ring key is made anew with it: whoever has the old master key and an old copy of the file
+        The ring key is made anew with it: a thief with the old master key and an old copy of the file
         has the old ring key as well.
         """
         with self._exclusive():

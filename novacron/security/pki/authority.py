@@ -24,16 +24,12 @@ from novacron.security.pki import inspection
 from novacron.security.pki.inspection import as_pem, authority_hash, key_hash, load_certificates
 from novacron.security.pki.trust_bundle import TrustBundle, own_chain
 from novacron.security.pki.trust_bundle import read as read_bundle
-from novacron.security.storage import (
-    held,
-    read_file,
-    write_file,
-)
+from novacron.security.storage import held, read_file, write_file
 
 _DAY = 86400.0
 _KEY_CONTEXT = b"novacron certificate authority key"
 _HASH_DIGITS = 16
-"""Of a key's hash in the name of its file; two authorities of a cluster do not share 64 bits."""
+"""Digits of a key's hash in its file's name; two authorities of a cluster do not share 64 bits."""
 
 
 class Authority:
@@ -237,7 +233,7 @@ class Authority:
     # --- Keys -----------------------------------------------------------------------------------
 
     def successor_path(self, hash: str) -> Path:
-        """Where the key of a new authority lies until the old one's is gone."""
+        """The file of a new authority's key, until the old one's is gone."""
         return self.path.with_name(f"ca-{hash[:_HASH_DIGITS]}.key")
 
     def successors(self) -> Iterator[Path]:

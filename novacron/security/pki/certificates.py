@@ -259,7 +259,7 @@ class Certificates:
         return self._context("server")
 
     def client_context(self) -> ssl.SSLContext:
-        """For sessions to peers. Host names are not checked, since a node is its id: whoever
+        """For sessions to peers. Host names are not checked, since a node is its id: the side that
         connects must hand the peer's certificate to :meth:`identify`."""
         return self._context("client")
 

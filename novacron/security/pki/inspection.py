@@ -210,10 +210,7 @@ def check_dates(certificate: x509.Certificate, where: str, key: str, now: float)
 def check_key(
     certificate: x509.Certificate, private_key: PrivateKeyTypes, where: str, key: str
 ) -> None:
-    """
-    Raises:
-      CertificateError: *private_key* is not the one the certificate was issued for.
-    """
+    """Raises CertificateError if *private_key* is not the one the certificate was issued for."""
     if key_hash(private_key.public_key()) != key_hash(certificate.public_key()):
         raise CertificateError(
             f"cannot use {where}",
@@ -252,10 +249,7 @@ def check_purposes(chain: Sequence[x509.Certificate], where: str, key: str) -> N
 
 
 def check_name(certificate: x509.Certificate, node_id: str, where: str, key: str) -> None:
-    """
-    Raises:
-      CertificateError: it names another node, or none.
-    """
+    """Raises CertificateError if it names another node, or none."""
     name = node_name(certificate)
     if name and not node_id:
         raise CertificateError(
@@ -343,10 +337,7 @@ def check_chain(
     key: str,
     now: float,
 ) -> None:
-    """
-    Raises:
-      CertificateError: no signature leads from ``chain[0]`` to one of *roots*.
-    """
+    """Raises CertificateError if no signature leads from ``chain[0]`` to one of *roots*."""
     if not issued_by(chain[0], roots, chain[1:], now):
         raise CertificateError(
             f"cannot use {where}",

@@ -38,9 +38,7 @@ from novacron.security.pki.revocations import (
     check_list,
     list_builder,
 )
-from novacron.security.storage import (
-    read_file,
-)
+from novacron.security.storage import read_file
 
 MOST_A_DAY = 12
 """Certificates for one node in a day. One that renews more often than it must is slowed down here,

@@ -3,7 +3,7 @@
 Two states. *asked*: the key for which a certificate is asked for, kept so that an answer that was
 lost can be had again (the token is used up by that key). *granted*: everything that the node will
 live by, in one file; from then on the join has happened, and putting the parts in their places is
-repeated by whoever comes next, the command or a boot, until it is done. What the node had before is
+repeated by the next command or boot until it is done. What the node had before is
 set aside in ``quarantine/``, never removed.
 """
 
@@ -17,11 +17,7 @@ from novacron.durable import fsync_directory, remove_durably, write_durably
 from novacron.record import Record
 from novacron.security.keys.references import register
 from novacron.security.pki.joined_material import Joined
-from novacron.security.storage import (
-    disk_errors,
-    read_document,
-    write_document,
-)
+from novacron.security.storage import disk_errors, read_document, write_document
 
 
 class Asked(Record):

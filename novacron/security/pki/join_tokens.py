@@ -31,9 +31,7 @@ from novacron.security.access.token_policy import (
 from novacron.security.access.tokens import TokenFile, as_base64
 from novacron.security.errors import JoinTokenError
 from novacron.security.keys.references import register_token
-from novacron.security.storage import (
-    read_record,
-)
+from novacron.security.storage import read_record
 
 LONGEST_TTL = 30 * 86400.0
 """Seconds. A token that lies about for longer is one that nobody remembers."""

@@ -22,12 +22,7 @@ from novacron.security.keys.references import read_secret_file, register
 from novacron.security.pki import trust_bundle
 from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.names import MOST_NAMES, canonical_name
-from novacron.security.storage import (
-    read_document,
-    read_file,
-    read_record,
-    write_file,
-)
+from novacron.security.storage import read_document, read_file, read_record, write_file
 
 JOIN_AGAIN = (
     "join again: make a token on the authority's node with `novacron token create --role node "
@@ -174,8 +169,8 @@ class JoinedMaterial(MaterialSource):
 
         (roots, bundle), where = self._trusted(), "the new certificate"
         granted, *chain = check_granted(certificate, key, roots, self.node_id, where, self.now())
-        # The authority before may be gone, which has signed it: then the list of authorities, that was
-        # signed by all of them, has it. A false one would have old peers refuse this node.
+        # The authority that signed the handover may be gone; then the trust bundle, which was
+        # signed by both, holds it. A false one would have old peers refuse this node.
         handover = bundle.handover.encode() if bundle is not None else b""
         shown = [
             each
@@ -198,8 +193,8 @@ class JoinedMaterial(MaterialSource):
         write_file(self.directory.pki / "joined.json", joined.encode())
         self.joined = joined
 
-    def install_roots(self, data: bytes) -> bool:
-        """Take over which authorities are trusted from the signed bundle in *data*, durably, if it
+    def install_bundle(self, data: bytes) -> bool:
+        """Take over the signed trust bundle in *data*, durably, if it
         is newer than the present one; returns whether it was.
 
         Raises:
@@ -245,7 +240,7 @@ class JoinedMaterial(MaterialSource):
 def check_granted(
     certificate: bytes, key: bytes, roots: Sequence[Any], node_id: str, where: str, now: float
 ) -> list[Any]:
-    """The chain in the PEM text, once its first certificate was found to be one for *node_id* and the private
+    """The chain in the PEM text, if its first certificate is for *node_id* and the private
     *key*, issued by one of *roots*.
 
     Raises:

@@ -15,12 +15,7 @@ from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.record import Record
 from novacron.security.errors import CertificateError
-from novacron.security.storage import (
-    held,
-    read_document,
-    read_record,
-    write_document,
-)
+from novacron.security.storage import held, read_document, read_record, write_document
 
 KEEP_EXPIRED = 30 * 86400.0
 """Seconds an entry outlives its certificate, so that an operator still finds it."""

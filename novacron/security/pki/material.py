@@ -23,10 +23,7 @@ from novacron.durable import write_atomically
 from novacron.record import Record
 from novacron.security.pki.trust_bundle import TrustBundle
 from novacron.security.pki.trust_bundle import read as read_bundle
-from novacron.security.storage import (
-    disk_errors,
-    read_record,
-)
+from novacron.security.storage import disk_errors, read_record
 
 _DAY = 86400.0
 _TIMES = ("not_before", "not_after", "ca_not_after")
@@ -62,7 +59,7 @@ class Material(Record):
 
 
 class MaterialSource(ABC):
-    """Where the material comes from. Every method blocks: call it in a worker thread."""
+    """A source of TLS material. Every method blocks: call it in a worker thread."""
 
     kind: ClassVar[Literal["own", "outside", "joined"]]
 

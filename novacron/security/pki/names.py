@@ -1,4 +1,4 @@
-"""Which host names and addresses a node's certificate is valid for."""
+"""The host names and addresses that a node's certificate is valid for."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import socket
 from novacron.address import host_of, is_wildcard
 
 MOST_NAMES = 16
-"""Of one certificate that another node's authority issues."""
+"""Names in one certificate that another node's authority issues."""
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 """Names that every node may have: each means itself by them."""

@@ -14,10 +14,7 @@ from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.references import read_secret_file, register
 from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.trust_bundle import TrustBundle, own_chain
-from novacron.security.storage import (
-    disk_errors,
-    write_file,
-)
+from novacron.security.storage import disk_errors, write_file
 
 _DAY = 86400.0
 

@@ -61,7 +61,7 @@ def make_request(
 
 
 def check_request(data: bytes) -> Request:
-    """What the PEM text *data* asks for.
+    """Parse and check the request in the PEM text *data*.
 
     Keys are ECDSA on P-256 or P-384, which every TLS library takes; Ed25519 and RSA would only add
     algorithms that a cluster then has to rely on as well.

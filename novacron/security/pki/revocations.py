@@ -19,12 +19,7 @@ from novacron.durable import write_atomically
 from novacron.observe import Gauge
 from novacron.record import Record
 from novacron.security.errors import RevocationListError
-from novacron.security.storage import (
-    disk_errors,
-    held,
-    read_file,
-    write_file,
-)
+from novacron.security.storage import disk_errors, held, read_file, write_file
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -211,7 +206,7 @@ class Revocations:
 
     def rely_on(self, authorities: Sequence[str]) -> None:
         """Other roots are trusted from now on, which the *roots* of :meth:`open_blocking` loads. What
-        is in use stays so; the list on disk is checked once more by whoever opens it next, unless
+        is in use stays so; the list on disk is checked once more at the next start, unless
         :meth:`remember_blocking` is called."""
         self._authorities = tuple(authorities)
 

@@ -32,10 +32,7 @@ from novacron.security.pki.inspection import as_pem, key_hash, load_certificates
 from novacron.security.pki.issuer import Issuer
 from novacron.security.pki.rotation_status import RotationStatus
 from novacron.security.pki.trust_bundle import BEGUN, ISSUING, MOST_FORMER, SETTLED, TrustBundle
-from novacron.security.storage import (
-    disk_errors,
-    held,
-)
+from novacron.security.storage import disk_errors, held
 
 _DAY = 86400.0
 _NEXT = {
@@ -59,7 +56,7 @@ class NodeState(Record):
     valid_until: float
     """The end of its newest certificate, in seconds since the epoch."""
     lacks: str
-    """What the next step waits for, in words; empty for nothing."""
+    """Why the node is not ready for the next step; empty if it is."""
 
     def describe(self) -> dict[str, Any]:
         return {**self._asdict(), "valid_until": documents.to_text(self.valid_until)}
@@ -212,7 +209,7 @@ class Rotation:
             if progress.stage == BEGUN:
                 authority, now = self._authority, self._now()
                 # Behind every certificate of the new authority until the last one of the old has
-                # expired: whoever was away until then has to join anew for that alone.
+                # expired: a node that was away until then has to join anew for that alone.
                 ends = now + (self._settings.certificate_days + 1) * _DAY
                 key = authority.key_of(progress.new).public_key()
                 handover = authority.handover(key, now, self._settings.clock_tolerance, ends)

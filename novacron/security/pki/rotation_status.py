@@ -9,12 +9,7 @@ from __future__ import annotations
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably
 from novacron.record import Record
-from novacron.security.storage import (
-    disk_errors,
-    held,
-    read_document,
-    write_document,
-)
+from novacron.security.storage import disk_errors, held, read_document, write_document
 
 
 class NodeReport(Record):

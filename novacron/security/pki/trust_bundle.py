@@ -74,7 +74,7 @@ class TrustBundle(Record):
         return _MEANING + canonical(body)
 
     def signed(self, keys: Mapping[str, EllipticCurvePrivateKey]) -> TrustBundle:
-        """The same with a signature by each of *keys* (by hash)."""
+        """A copy with a signature by each of *keys* (by hash)."""
         from novacron.security.pki.inspection import sign
 
         text = self.signed_text()
