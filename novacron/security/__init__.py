@@ -13,12 +13,19 @@ from typing import TYPE_CHECKING, Any
 from novacron.security.access.roles import Principal, Role
 
 if TYPE_CHECKING:
+    from novacron.security.access.policy import Rule
     from novacron.security.audit.log import AuditLog
     from novacron.security.component import Security
+    from novacron.security.pki.certificates import PeerIdentity
 
-__all__ = ["AuditLog", "Principal", "Role", "Security"]
+__all__ = ["AuditLog", "PeerIdentity", "Principal", "Role", "Rule", "Security"]
 
-_HOMES = {"AuditLog": "audit.log", "Security": "component"}
+_HOMES = {
+    "AuditLog": "audit.log",
+    "PeerIdentity": "pki.certificates",
+    "Rule": "access.policy",
+    "Security": "component",
+}
 """Imported on first use: ``novacron audit verify`` needs neither TLS nor the event loop."""
 
 

@@ -7,7 +7,8 @@ from typing import Any, cast
 from novacron.api.rest.openapi import document
 from novacron.api.rest.router import PREFIX, Router
 from novacron.api.services import Services
-from novacron.security.access.policy import RULES, Rule
+from novacron.security import Rule
+from novacron.security.access.policy import RULES
 
 OPERATIONS = Router(cast(Services, None)).operations
 ACTIONS = {(row.method, PREFIX + row.path): row.action for row in OPERATIONS}

@@ -12,8 +12,8 @@ import trio
 
 from novacron.network.errors import RequestFailedError
 from novacron.network.session import STATUS_DENIED, PeerSession
-from novacron.security import Role
-from novacron.security.access.policy import RULES, Rule
+from novacron.security import Role, Rule
+from novacron.security.access.policy import RULES
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import MakeNode, Node, until
 

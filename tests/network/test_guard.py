@@ -11,8 +11,8 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.network.errors import PeerForbiddenError
 from novacron.network.guard import guarded
-from novacron.security import Role
-from novacron.security.access.policy import RULES, Rule
+from novacron.security import Role, Rule
+from novacron.security.access.policy import RULES
 from novacron.security.errors import AuditUnavailableError
 from tests.network.authority import Audit
 

@@ -219,7 +219,7 @@ def decide(
 def _by_role(role: Role, action: str, rule: Rule) -> Decision:
     allowed = rule.node if role is Role.NODE else rule.role is not None and role.allows(rule.role)
     if allowed:
-        return Decision(True, action, f"{action} is allowed for the role {role.value}")
+        return Decision(True, action, f"{action} is allowed for the role {role}", "")
     remedy = (
         f"use a token with the role {rule.role.value}"
         if rule.role is not None
