@@ -62,9 +62,9 @@ def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
     """
     kept = sorted({_checked(pattern) for pattern in patterns})
     if not kept:
-        raise invalid_token("it is narrowed to nothing", "name a resource, or leave them out")
+        raise _invalid("it is narrowed to nothing", "name a resource, or leave them out")
     if len(kept) > MOST_PATTERNS:
-        raise invalid_token(
+        raise _invalid(
             f"it is narrowed to {len(kept)} resources, {MOST_PATTERNS} at most are compared",
             "name a directory above them, or a beginning with *",
         )
@@ -76,34 +76,30 @@ def _checked(pattern: str) -> str:
     if pattern == "*":
         return pattern
     if len(pattern) > LONGEST_PATTERN or not pattern.isprintable():
-        raise invalid_token(
+        raise _invalid(
             f"a resource has at most {LONGEST_PATTERN} printable characters", "write it shorter"
         )
     if kind == "tenant":
         if _TENANT.fullmatch(name) is None:
-            raise invalid_token(
+            raise _invalid(
                 f"{name[:80]!r} is no name of a tenant",
                 "use 1 to 64 of A-Z a-z 0-9 . _ -, with * at the end for all that begin so",
             )
         return pattern
     if kind == "directory":
         if not name.startswith("/"):
-            raise invalid_token(
-                f"the directory {name[:80]!r} is not absolute", "write it from / on"
-            )
+            raise _invalid(f"the directory {name[:80]!r} is not absolute", "write it from / on")
         if ".." in name.split("/"):
-            raise invalid_token(
-                f"the directory {name[:80]!r} goes up with ..", "write where it leads"
-            )
+            raise _invalid(f"the directory {name[:80]!r} goes up with ..", "write where it leads")
         if name.endswith("*"):
             parent, _, start = name[:-1].rpartition("/")
             return f"{directory(parent).rstrip('/')}/{start}*"
         return directory(name)
-    raise invalid_token(
+    raise _invalid(
         f"{pattern[:80]!r} names no kind of resource",
         "write tenant:NAME, directory:/PATH, or * for everything",
     )
 
 
-def invalid_token(why: str, remedy: str) -> TokenInvalidError:
+def _invalid(why: str, remedy: str) -> TokenInvalidError:
     return TokenInvalidError("cannot make the token", why=why, remedy=remedy)

@@ -21,7 +21,7 @@ from typing import Any, Literal
 from novacron import documents
 from novacron.observe import Counter
 from novacron.record import Record
-from novacron.security.access.resources import EVERYTHING, check_patterns, invalid_token
+from novacron.security.access.resources import EVERYTHING, check_patterns
 from novacron.security.access.roles import Principal, Role
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
 from novacron.security.keys.references import register_token
@@ -116,8 +116,10 @@ def new_token(
     """
     # A node proves who it is with its certificate, and joins with a token of another kind.
     if role not in (Role.VIEWER, Role.OPERATOR, Role.ADMIN):
-        raise invalid_token(
-            "its role is none of viewer, operator, admin", "choose the least of the three that does"
+        raise TokenInvalidError(
+            "cannot make the token",
+            why="its role is none of viewer, operator, admin",
+            remedy="choose the least of the three that does",
         )
     check_name(name)
     _check_ttl(ttl)
@@ -203,14 +205,17 @@ def hash_token(secret: str) -> bytes:
 
 def check_name(name: str) -> None:
     if re.fullmatch(NAME, name) is None:
-        raise invalid_token(
-            f"its name is not 1 to {LONGEST_NAME} printable characters", "name it after its user"
+        raise TokenInvalidError(
+            "cannot make the token",
+            why=f"its name is not 1 to {LONGEST_NAME} printable characters",
+            remedy="name it after its user",
         )
 
 
 def _check_ttl(ttl: float | None) -> None:
     if ttl is not None and not 1 <= ttl <= LONGEST_TTL:
-        raise invalid_token(
-            "its time to live is not between 1 second and 3650 days",
-            "choose another, or none for a token that does not expire",
+        raise TokenInvalidError(
+            "cannot make the token",
+            why="its time to live is not between 1 second and 3650 days",
+            remedy="choose another, or none for a token that does not expire",
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
 
@@ -36,149 +35,161 @@ def worth_repeating(answer: Answer) -> bool:
 
 def failure(answer: Answer, module: str, reference: str) -> NovaCronError:
     """The error that *answer* means for the key *reference* in the *module*."""
-    kind = answer["failed"]
-    facts = defaultdict[str, Any](str, answer, module=module, reference=reference)
-    facts["detail"] = facts["detail"] or facts["error"] or "it does not say why"
-    facts["seen"] = ", ".join(map(repr, facts["seen"])) or "none"
-    setting = next(name for name, kinds in _FAILURES.items() if kind in kinds)
-    what, why, remedy = (text.format_map(facts) for text in _FAILURES[setting][kind])
-    error = KeyModuleAwayError if kind in _TRANSIENT else KeyModuleError
-    return error(what, why=why, remedy=remedy, key=setting)
-
-
-_TRANSIENT = ("initialize", "token-absent", "error", "no-process", "timeout", "crash")
-_NO_MODULE = "cannot use the PKCS#11 module {module}"
-_NO_LOGIN = "cannot log in to the token {label} (serial {serial})"
-_NOT_RISKED = "refusing to log in to the token {label} (serial {serial})"
-_SET_PIN = "have the security officer set one (the vendor's tool, or pkcs11-tool --init-pin)"
-
-# What failed, why, and what to do: by the setting concerned, and the kind of failure.
-_FAILURES: dict[str, dict[str, tuple[str, str, str]]] = {
-    "security.pkcs11_module": {
-        "unconfigured": (
-            "cannot use the key {reference}",
-            "the module it is in is not configured",
-            "set security.pkcs11_module to the vendor's shared library, such as "
+    error, status, bits, operation = map(answer.get, ("error", "status", "bits", "operation"))
+    label, serial = answer.get("label"), answer.get("serial")
+    token = f"{label} (serial {serial})"
+    detail = answer.get("detail") or error or "it does not say why"
+    seen = ", ".join(map(repr, answer.get("seen", ()))) or "none"
+    failures = {
+        "unconfigured": KeyModuleError(
+            f"cannot use the key {reference}",
+            why="the module it is in is not configured",
+            remedy="set security.pkcs11_module to the vendor's shared library, such as "
             "/usr/lib/softhsm/libsofthsm2.so",
+            key="security.pkcs11_module",
         ),
-        "no-process": (
-            "cannot start a process for the PKCS#11 module {module}",
-            "{detail}",
-            "free memory or processes of this user",
+        "no-process": KeyModuleAwayError(
+            f"cannot start a process for the PKCS#11 module {module}",
+            why=detail,
+            remedy="free memory or processes of this user",
+            key="security.pkcs11_module",
         ),
-        "load": (
-            "cannot load the PKCS#11 module {module}",
-            "{detail}",
-            "name the vendor's shared library, for this processor and C library, and install "
+        "load": KeyModuleError(
+            f"cannot load the PKCS#11 module {module}",
+            why=detail,
+            remedy="name the vendor's shared library, for this processor and C library, and install "
             "what it depends on (ldd)",
+            key="security.pkcs11_module",
         ),
-        "initialize": (
-            "cannot start the PKCS#11 module {module}",
-            "{detail}",
-            "look at the module's own configuration and environment variables, and whether "
-            "its device or server answers; see the runbook hsm-away",
+        "initialize": KeyModuleAwayError(
+            f"cannot start the PKCS#11 module {module}",
+            why=detail,
+            remedy="look at the module's own configuration and environment variables, and whether its "
+            "device or server answers; see the runbook hsm-away",
+            key="security.pkcs11_module",
         ),
-        "crash": (
-            _NO_MODULE,
-            "its process ended with status {status} and no answer ({detail})",
-            "see the vendor's log, and whether this version of the module is known to "
-            "crash; the node itself is not affected",
+        "crash": KeyModuleAwayError(
+            f"cannot use the PKCS#11 module {module}",
+            why=f"its process ended with status {status} and no answer ({detail})",
+            remedy="see the vendor's log, and whether this version of the module is known to crash; "
+            "the node itself is not affected",
+            key="security.pkcs11_module",
         ),
-        "error": (
-            _NO_MODULE,
-            "it failed with {error}, also when it was tried again",
-            "look at the module's log and its device; see the runbook hsm-away",
+        "error": KeyModuleAwayError(
+            f"cannot use the PKCS#11 module {module}",
+            why=f"it failed with {error}, also when it was tried again",
+            remedy="look at the module's log and its device; see the runbook hsm-away",
+            key="security.pkcs11_module",
         ),
-    },
-    "security.pkcs11_timeout": {
-        "timeout": (
-            _NO_MODULE,
-            "it did not answer within {detail} s; its process was ended",
-            "look at its device or server and the network to it; see the runbook hsm-away",
+        "timeout": KeyModuleAwayError(
+            f"cannot use the PKCS#11 module {module}",
+            why=f"it did not answer within {detail} s; its process was ended",
+            remedy="look at its device or server and the network to it; see the runbook hsm-away",
+            key="security.pkcs11_timeout",
         ),
-    },
-    "security.pkcs11_pin": {
-        "pin-needed": (
-            _NO_LOGIN,
-            "it wants a PIN, and none is configured",
-            "put the PIN into a file with mode 0600 and set security.pkcs11_pin to "
-            "file:PATH, or pass it as a systemd credential",
+        "pin-needed": KeyModuleError(
+            f"cannot log in to the token {token}",
+            why="it wants a PIN, and none is configured",
+            remedy="put the PIN into a file with mode 0600 and set security.pkcs11_pin to file:PATH, "
+            "or pass it as a systemd credential",
+            key="security.pkcs11_pin",
         ),
-        "pin-locked": (
-            _NO_LOGIN,
-            "its PIN is locked after too many wrong ones; it was not tried",
-            "have the security officer set it anew (C_InitPIN; the vendor's tool, or "
+        "pin-locked": KeyModuleError(
+            f"cannot log in to the token {token}",
+            why="its PIN is locked after too many wrong ones; it was not tried",
+            remedy="have the security officer set it anew (C_InitPIN; the vendor's tool, or "
             "pkcs11-tool --init-pin), then set security.pkcs11_pin",
+            key="security.pkcs11_pin",
         ),
-        "pin-final-try": (
-            _NOT_RISKED,
-            "one more wrong PIN locks it, and this attempt is not risked",
-            "log in once with the vendor's tool or pkcs11-tool --login, which resets the "
-            "count, and correct security.pkcs11_pin",
+        "pin-final-try": KeyModuleError(
+            f"refusing to log in to the token {token}",
+            why="one more wrong PIN locks it, and this attempt is not risked",
+            remedy="log in once with the vendor's tool or pkcs11-tool --login, which resets the count,"
+            " and correct security.pkcs11_pin",
+            key="security.pkcs11_pin",
         ),
-        "pin-known-wrong": (
-            _NOT_RISKED,
-            "it has refused this PIN before, and counts: trying it at every start would lock it",
-            "correct the PIN that security.pkcs11_pin refers to; if it is right by now, run "
+        "pin-known-wrong": KeyModuleError(
+            f"refusing to log in to the token {token}",
+            why="it has refused this PIN before, and counts: trying it at every start would lock it",
+            remedy="correct the PIN that security.pkcs11_pin refers to; if it is right by now, run "
             "`novacron keys status`, which tries it once",
+            key="security.pkcs11_pin",
         ),
-        "pin-wrong": (
-            _NO_LOGIN,
-            "it refused the PIN; it is not tried again, since a token locks after a few",
-            "correct the PIN that security.pkcs11_pin refers to",
+        "pin-wrong": KeyModuleError(
+            f"cannot log in to the token {token}",
+            why="it refused the PIN; it is not tried again, since a token locks after a few",
+            remedy="correct the PIN that security.pkcs11_pin refers to",
+            key="security.pkcs11_pin",
         ),
-        "pin-expired": (_NO_LOGIN, "its PIN has expired", _SET_PIN),
-        "pin-not-set": (_NO_LOGIN, "its user PIN was never set", _SET_PIN),
-    },
-    "security.master_key": {
-        "binding": (
+        "pin-expired": KeyModuleError(
+            f"cannot log in to the token {token}",
+            why="its PIN has expired",
+            remedy="have the security officer set one (the vendor's tool, or pkcs11-tool --init-pin)",
+            key="security.pkcs11_pin",
+        ),
+        "pin-not-set": KeyModuleError(
+            f"cannot log in to the token {token}",
+            why="its user PIN was never set",
+            remedy="have the security officer set one (the vendor's tool, or pkcs11-tool --init-pin)",
+            key="security.pkcs11_pin",
+        ),
+        "binding": KeyModuleError(
             "cannot use hardware modules",
-            "the package python-pkcs11 cannot be imported ({detail})",
-            "install the dependencies again (make install)",
+            why=f"the package python-pkcs11 cannot be imported ({detail})",
+            remedy="install the dependencies again (make install)",
+            key="security.master_key",
         ),
-        "token-absent": (
-            "cannot find the token of {reference}",
-            "the module {module} shows these tokens: {seen}",
-            "connect or start it, or correct the reference; see the runbook hsm-away",
+        "token-absent": KeyModuleAwayError(
+            f"cannot find the token of {reference}",
+            why=f"the module {module} shows these tokens: {seen}",
+            remedy="connect or start it, or correct the reference; see the runbook hsm-away",
+            key="security.master_key",
         ),
-        "token-ambiguous": (
-            "cannot tell which token {reference} means",
-            "several match",
-            "add serial=, model= or slot-id= to the reference",
+        "token-ambiguous": KeyModuleError(
+            f"cannot tell which token {reference} means",
+            why="several match",
+            remedy="add serial=, model= or slot-id= to the reference",
+            key="security.master_key",
         ),
-        "mechanism": (
-            "cannot use the key {reference}",
-            "the module does not {operation} with AES-GCM and an initialisation vector of the "
-            "caller's ({error})",
-            "use a key that may encrypt and decrypt, in a token that offers CKM_AES_GCM that "
+        "mechanism": KeyModuleError(
+            f"cannot use the key {reference}",
+            why=f"the module does not {operation} with AES-GCM and an initialisation vector of the "
+            f"caller's ({error})",
+            remedy="use a key that may encrypt and decrypt, in a token that offers CKM_AES_GCM that "
             "way; some in FIPS mode do not",
+            key="security.master_key",
         ),
-        "key-absent": (
-            "cannot find the key {reference}",
-            "the token has no secret key of that label and id which this PIN may see",
-            "correct the reference; for a node that has never booted, or to go over to it with "
-            "`novacron keys rotate --master --to`, make the key with "
-            "`novacron keys init --to '{reference}'`",
+        "key-absent": KeyModuleError(
+            f"cannot find the key {reference}",
+            why="the token has no secret key of that label and id which this PIN may see",
+            remedy="correct the reference; for a node that has never booted, or to go over to it with "
+            "`novacron keys rotate --master --to`, make the key with `novacron keys init --to "
+            f"'{reference}'`",
+            key="security.master_key",
         ),
-        "key-ambiguous": (
-            "cannot tell which key {reference} means",
-            "several match",
-            "add id= to the reference, or remove those that are of no use",
+        "key-ambiguous": KeyModuleError(
+            f"cannot tell which key {reference} means",
+            why="several match",
+            remedy="add id= to the reference, or remove those that are of no use",
+            key="security.master_key",
         ),
-        "key-exists": (
-            "refusing to make the key {reference}",
-            "the token has one of that name, and what it has sealed would be lost with it",
-            "use it as it is, or choose another label",
+        "key-exists": KeyModuleError(
+            f"refusing to make the key {reference}",
+            why="the token has one of that name, and what it has sealed would be lost with it",
+            remedy="use it as it is, or choose another label",
+            key="security.master_key",
         ),
-        "key-readable": (
-            "refusing the key {reference}",
-            "the module gives its value out in the clear (CKA_SENSITIVE is false)",
-            "make one that stays inside with `novacron keys init --to pkcs11:…`",
+        "key-readable": KeyModuleError(
+            f"refusing the key {reference}",
+            why="the module gives its value out in the clear (CKA_SENSITIVE is false)",
+            remedy="make one that stays inside with `novacron keys init --to pkcs11:…`",
+            key="security.master_key",
         ),
-        "key-kind": (
-            "cannot use the key {reference}",
-            "it is no AES key of 256 bits (bits: {bits})",
-            "make one with `novacron keys init --to pkcs11:…`",
+        "key-kind": KeyModuleError(
+            f"cannot use the key {reference}",
+            why=f"it is no AES key of 256 bits (bits: {bits})",
+            remedy="make one with `novacron keys init --to pkcs11:…`",
+            key="security.master_key",
         ),
-    },
-}
+    }
+    return failures[answer["failed"]]

@@ -154,39 +154,61 @@ def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
     Not *private* is for systemd's credentials: the directory protects them, and those passed to a
     service with a user of its own carry an ACL that shows as mode 0440.
     """
-
-    def refusal(verb: str, why: str, remedy: str) -> SecretReferenceError:
-        return SecretReferenceError(
-            f"{verb} the secret file {path}", why=why, remedy=remedy, key=key
-        )
-
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError as exc:
-        remedy = "restore it, or correct the reference"
-        raise refusal("cannot read", "there is no such file", remedy) from exc
+        raise SecretReferenceError(
+            f"cannot read the secret file {path}",
+            why="there is no such file",
+            remedy="restore it, or correct the reference",
+            key=key,
+        ) from exc
     except OSError as exc:
-        remedy = "make it readable for the user the node runs as, and for nobody else"
-        raise refusal("cannot read", exc.strerror or type(exc).__name__, remedy) from exc
+        raise SecretReferenceError(
+            f"cannot read the secret file {path}",
+            why=exc.strerror or type(exc).__name__,
+            remedy="make it readable for the user the node runs as, and for nobody else",
+            key=key,
+        ) from exc
     try:
         # Looked at through the descriptor: the file that is checked is the file that is read.
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode):
-            raise refusal("cannot read", "it is not a regular file", "refer to a file")
+            raise SecretReferenceError(
+                f"cannot read the secret file {path}",
+                why="it is not a regular file",
+                remedy="refer to a file",
+                key=key,
+            )
         if private and found.st_mode & 0o077:
-            why = f"its mode {stat.S_IMODE(found.st_mode):04o} lets other users at it"
-            remedy = f"run `chmod 600 {path}`, and replace the secret if others may have read it"
-            raise refusal("refusing", why, remedy)
+            raise SecretReferenceError(
+                f"refusing the secret file {path}",
+                why=f"its mode {stat.S_IMODE(found.st_mode):04o} lets other users at it",
+                remedy=f"run `chmod 600 {path}`, and replace the secret if others may have read it",
+                key=key,
+            )
         if private and found.st_uid not in (os.geteuid(), 0):
-            why = f"it belongs to user {found.st_uid}, who can change it"
-            raise refusal("refusing", why, f"run `chown {os.geteuid()} {path}`")
+            raise SecretReferenceError(
+                f"refusing the secret file {path}",
+                why=f"it belongs to user {found.st_uid}, who can change it",
+                remedy=f"run `chown {os.geteuid()} {path}`",
+                key=key,
+            )
         if found.st_size > _LARGEST_SECRET:
-            why = f"it is larger than {_LARGEST_SECRET} bytes"
-            raise refusal("cannot use", why, "refer to the file that holds the secret")
+            raise SecretReferenceError(
+                f"cannot use the secret file {path}",
+                why=f"it is larger than {_LARGEST_SECRET} bytes",
+                remedy="refer to the file that holds the secret",
+                key=key,
+            )
         return os.read(descriptor, _LARGEST_SECRET)
     except OSError as exc:
-        remedy = "look at the kernel log for disk errors"
-        raise refusal("cannot read", exc.strerror or type(exc).__name__, remedy) from exc
+        raise SecretReferenceError(
+            f"cannot read the secret file {path}",
+            why=exc.strerror or type(exc).__name__,
+            remedy="look at the kernel log for disk errors",
+            key=key,
+        ) from exc
     finally:
         os.close(descriptor)
 

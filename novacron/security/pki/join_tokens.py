@@ -19,7 +19,6 @@ from novacron.environment.identity import UUID
 from novacron.errors import SecurityError
 from novacron.observe import Counter
 from novacron.record import Record
-from novacron.security.access.resources import invalid_token
 from novacron.security.access.roles import Principal, Role
 from novacron.security.access.token_policy import (
     JOIN_PREFIX,
@@ -29,7 +28,7 @@ from novacron.security.access.token_policy import (
     mint,
 )
 from novacron.security.access.tokens import TokenFile, as_base64
-from novacron.security.errors import JoinTokenError
+from novacron.security.errors import JoinTokenError, TokenInvalidError
 from novacron.security.keys.references import register_token
 from novacron.security.storage import read_record
 
@@ -201,14 +200,16 @@ class JoinTokens(TokenFile[JoinToken]):
         name, ttl = name or "a node", DEFAULT_TTL if ttl is None else ttl
         check_name(name)
         if not 1 <= ttl <= LONGEST_TTL:
-            raise invalid_token(
-                "its time to live is not between 1 second and 30 days",
-                "choose minutes: a join token is needed once",
+            raise TokenInvalidError(
+                "cannot make the join token",
+                why="its time to live is not between 1 second and 30 days",
+                remedy="choose minutes: it is needed once",
             )
         if node_id is not None and UUID.fullmatch(node_id) is None:
-            raise invalid_token(
-                f"{node_id[:64]!r} is no node's id",
-                "give the UUID in the other node's identity.json, or none for any node",
+            raise TokenInvalidError(
+                "cannot make the join token",
+                why=f"{node_id[:64]!r} is no node's id",
+                remedy="give the UUID in the other node's identity.json, or none for any node",
             )
         created, now = mint(JOIN_PREFIX), self._now()
         self._add(JoinToken(created.id, name, hash_token(created.secret), now, now + ttl, node_id))
