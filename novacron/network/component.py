@@ -40,7 +40,7 @@ from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 from novacron.network.transport import Incoming, split_address
 from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
 from novacron.protocol.events import Closed
-from novacron.protocol.party import LocalParty, local_party
+from novacron.protocol.session import LocalParty
 from novacron.security import Security
 from novacron.security.errors import PeerRejectedError
 
@@ -225,7 +225,7 @@ class Network(ObservableComponent, Component):
             max_connections=settings.max_connections,
             max_per_host=settings.max_connections_per_peer,
         )
-        self._local = local_party(
+        self._local = LocalParty(
             self._identity.node_id,
             self._node.boot_id,
             address=settings.advertise_address or _dialable(listener.address),

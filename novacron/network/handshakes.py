@@ -23,7 +23,7 @@ from novacron.network.transport import Dialer, Incoming, Stream
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.events import Failed, RefusedError, SessionTimeoutError
 from novacron.protocol.messages import Error, encode
-from novacron.protocol.party import LocalParty
+from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from novacron.security import Security
 from novacron.security.errors import PeerRejectedError

@@ -29,18 +29,13 @@ from novacron.protocol.events import (
     Established,
     Event,
     Failed,
-    GoodbyeReceived,
     Measured,
-    PingReceived,
-    RequestReceived,
-    ResponseReceived,
     SessionTimeoutError,
     Transmit,
 )
 from novacron.protocol.measure import LinkStatistics
-from novacron.protocol.messages import Error, Goodbye, Request, Response
-from novacron.protocol.party import LocalParty
-from novacron.protocol.session import SessionMachine
+from novacron.protocol.messages import Error, Goodbye, Ping, Request, Response
+from novacron.protocol.session import LocalParty, SessionMachine
 from novacron.protocol.states import ENDED, Role, State
 from novacron.record import Record
 
@@ -129,7 +124,7 @@ class PeerSession:
         self.peer: Established | None = None
         self.outcome: Closed | Failed | None = None
         """How it ended; None while it goes on."""
-        self.goodbye: GoodbyeReceived | None = None
+        self.goodbye: Goodbye | None = None
         self.ended = trio.Event()
         self._trips: deque[Trip] = deque(maxlen=TRIPS_KEPT)
         self._local = local
@@ -443,7 +438,7 @@ class PeerSession:
         for event in events:
             if isinstance(event, Transmit):
                 self._queue(event.data)
-            elif isinstance(event, PingReceived):
+            elif isinstance(event, Ping):
                 FRAMES.inc("received", "ping")
             elif isinstance(event, Measured):
                 FRAMES.inc("received", "pong")
@@ -453,17 +448,17 @@ class PeerSession:
                 smoothed = self.machine.link.round_trip.smoothed
                 if self.seed_name is not None and smoothed is not None:
                     SEED_ROUND_TRIP.set(smoothed, self.seed_name)
-            elif isinstance(event, RequestReceived):
+            elif isinstance(event, Request):
                 FRAMES.inc("received", "request")
-                self._requests.append(event.request)
-            elif isinstance(event, ResponseReceived):
+                self._requests.append(event)
+            elif isinstance(event, Response):
                 FRAMES.inc("received", "response")
-                reply = self._replies.get(event.response.id)
+                reply = self._replies.get(event.id)
                 if reply is not None:
-                    reply.response = event.response
+                    reply.response = event
                     reply.done.set()
                 self._slots.unpark_all()
-            elif isinstance(event, GoodbyeReceived):
+            elif isinstance(event, Goodbye):
                 FRAMES.inc("received", "goodbye")
                 self.goodbye = event
                 if self.machine.state is State.LEFT:

@@ -1,36 +1,23 @@
-"""What a session machine tells its driver."""
+"""The events that the session state machine returns, and the errors that end a session."""
 
 from __future__ import annotations
 
 from typing import ClassVar
 
 from novacron.errors import NetworkError, RemoteProtocolError, TransientError
-from novacron.protocol.messages import Record, Request, Response
+from novacron.protocol.messages import Goodbye, Ping, Request, Response
+from novacron.record import Record
 
 
-class Event(Record):
-    __slots__ = ()
-
-
-class Transmit(Event):
+class Transmit(Record):
     """Write these bytes, in the order of the events."""
 
-    __slots__ = ("data",)
     data: bytes
 
 
-class Established(Event):
+class Established(Record):
     """The handshake is done. The limits are the peer's: what we may send."""
 
-    __slots__ = (
-        "version",
-        "features",
-        "node_id",
-        "boot_id",
-        "address",
-        "max_frame_bytes",
-        "max_in_flight",
-    )
     version: int
     features: int
     node_id: str
@@ -40,51 +27,26 @@ class Established(Event):
     max_in_flight: int
 
 
-class PingReceived(Event):
-    """The answer is in the next event."""
-
-    __slots__ = ("sequence",)
-    sequence: int
-
-
-class RequestReceived(Event):
-    __slots__ = ("request",)
-    request: Request
-
-
-class ResponseReceived(Event):
-    __slots__ = ("response",)
-    response: Response
-
-
-class GoodbyeReceived(Event):
-    """The peer makes no more requests. Finish, then send a Goodbye."""
-
-    __slots__ = ("message", "reason")
-    message: str
-    reason: int
-
-
-class Measured(Event):
+class Measured(Record):
     """A Pong arrived; the round trip in seconds."""
 
-    __slots__ = ("round_trip",)
     round_trip: float
 
 
-class Closed(Event):
+class Closed(Record):
     """Both said Goodbye and nothing is open. Close the connection."""
 
-    __slots__ = ()
 
-
-class Failed(Event):
+class Failed(Record):
     """The session is over. ``reason`` is one short word for metrics; ``refused`` says that the
     peer ended it. Write what came before this event, then close the connection."""
 
-    __slots__ = ("reason", "error")
     reason: str
     error: NetworkError
+
+
+Event = Transmit | Established | Measured | Closed | Failed | Ping | Request | Response | Goodbye
+"""A message among the events was received from the peer."""
 
 
 class RefusedError(NetworkError, RemoteProtocolError):

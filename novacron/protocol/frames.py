@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgpack  # type: ignore[import-untyped]
 
 from novacron.protocol.codes import ErrorCode, MisuseError, ViolationError
+from novacron.record import Record
 
 MAGIC: Final = b"NCPP"
 FRAMING_VERSION: Final = 1
@@ -38,14 +39,11 @@ ABSOLUTE_MAX_PAYLOAD: Final = 64 * 1024 * 1024
 """No announced limit can be above this."""
 
 
-class Frame:
-    """One frame as it came off the wire; the payload is not yet looked at."""
+class Frame(Record):
+    """One frame as it came off the wire; the payload is not yet decoded."""
 
-    __slots__ = ("payload", "type")
-
-    def __init__(self, type: int, payload: bytes) -> None:
-        self.type = type
-        self.payload = payload
+    type: int
+    payload: bytes
 
 
 def encode_frame(type: int, payload: bytes, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> bytes:
@@ -71,12 +69,11 @@ class FrameDecoder:
     over the limit is ever kept.
     """
 
-    __slots__ = ("_buffer", "_needed", "max_payload")
+    __slots__ = ("_buffer", "max_payload")
 
     def __init__(self, max_payload: int) -> None:
         self.max_payload = max_payload
         self._buffer = bytearray()
-        self._needed = 0  # payload bytes of the accepted header at the buffer's start; 0: none yet
 
     @property
     def buffered(self) -> int:
@@ -147,7 +144,7 @@ def encode_payload(value: Any) -> bytes:
     """
     try:
         payload: bytes = msgpack.packb(value, use_bin_type=True)
-        _survey(payload)
+        _check_limits(payload)
     except (TypeError, ValueError, OverflowError, RecursionError, ViolationError) as exc:
         raise MisuseError("cannot encode a payload", why=str(exc)) from exc
     return payload
@@ -163,7 +160,7 @@ def decode_payload(payload: bytes) -> Any:
     Raises:
       ViolationError: it is not that.
     """
-    _survey(payload)
+    _check_limits(payload)
     try:
         return msgpack.unpackb(
             payload,
@@ -209,7 +206,7 @@ _SHAPES[0xDE:0xE0] = [(2, 0, _MAP), (4, 0, _MAP)]
 _SHAPES[0xE0:0x100] = [(0, 0, _SCALAR)] * 32
 
 
-def _survey(payload: bytes) -> None:
+def _check_limits(payload: bytes) -> None:
     """Walk the encoding once without building anything, and hold it to the limits.
 
     msgpack's own limits hold for each container alone, not for all of a payload together, and it

@@ -1,4 +1,4 @@
-"""What a link is like, from pings alone: round trip, jitter, loss.
+"""Round-trip time, jitter and loss of a session, measured by its pings.
 
 Loss here is pings that stay unanswered past the retransmission time-out. Under TCP the kernel
 repairs lost packets, so this is what a program sees of them (stalls), not what the wire does; the
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from novacron.protocol.messages import Record
+from novacron.record import Record
 
 CLOCK_GRANULARITY: Final = 0.001
 """Seconds; G of RFC 6298."""
@@ -26,10 +26,7 @@ the loss figure."""
 class RoundTrip:
     """Smoothed round trip and its time-out, RFC 6298. All in seconds; None before a sample."""
 
-    __slots__ = ("latest", "minimum", "smoothed", "timeout", "variation")
-
     def __init__(self) -> None:
-        self.latest: float | None = None
         self.minimum: float | None = None
         self.smoothed: float | None = None
         self.variation: float | None = None
@@ -43,7 +40,6 @@ class RoundTrip:
             # (2.3): the variation first, from the old smoothed value; beta 1/4, alpha 1/8.
             self.variation += (abs(self.smoothed - seconds) - self.variation) / 4
             self.smoothed += (seconds - self.smoothed) / 8
-        self.latest = seconds
         self.minimum = seconds if self.minimum is None else min(self.minimum, seconds)
         timeout = self.smoothed + max(CLOCK_GRANULARITY, 4 * self.variation)
         self.timeout = min(max(timeout, MIN_TIMEOUT), MAX_TIMEOUT)
@@ -52,8 +48,6 @@ class RoundTrip:
 class Jitter:
     """Interarrival jitter as RFC 3550, section 6.4.1 smooths it (gain 1/16), of round trips
     instead of one-way transits, so that the two clocks need not agree. Seconds."""
-
-    __slots__ = ("_last", "value")
 
     def __init__(self) -> None:
         self.value: float | None = None
@@ -70,29 +64,15 @@ class Jitter:
 class LinkStatistics(Record):
     """A snapshot. Seconds, None where nothing was measured; ``loss`` from 0 to 1."""
 
-    __slots__ = (
-        "samples",
-        "round_trip",
-        "round_trip_latest",
-        "round_trip_minimum",
-        "round_trip_variation",
-        "jitter",
-        "loss",
-        "clock_offset",
-    )
     samples: int
     round_trip: float | None
-    round_trip_latest: float | None
     round_trip_minimum: float | None
-    round_trip_variation: float | None
     jitter: float | None
     loss: float | None
     clock_offset: float | None
 
 
 class _Sent:
-    __slots__ = ("answered", "at", "sequence")
-
     def __init__(self, sequence: int, at: float) -> None:
         self.sequence = sequence
         self.at = at
@@ -101,8 +81,6 @@ class _Sent:
 
 class Link:
     """Pings sent and answered on one session."""
-
-    __slots__ = ("_clock_offset", "_window", "jitter", "round_trip", "samples")
 
     def __init__(self) -> None:
         self.round_trip = RoundTrip()
@@ -153,9 +131,7 @@ class Link:
         return LinkStatistics(
             self.samples,
             trip.smoothed,
-            trip.latest,
             trip.minimum,
-            trip.variation,
             self.jitter.value,
             self.loss(now),
             self._clock_offset,

@@ -3,16 +3,13 @@
 Each is one msgpack map with the field names below as keys. Every field is always present. Hello
 and Welcome are read before both sides agreed on a version, so unknown keys in them are ignored;
 in every other message they are violations.
-
-The classes are written out rather than made by :mod:`dataclasses`: building twenty of those costs
-a boot 8 ms, these cost a twentieth of it.
 """
 
 from __future__ import annotations
 
 import binascii
 from collections.abc import Callable
-from typing import Any, ClassVar, NoReturn, dataclass_transform
+from typing import Annotated, Any, ClassVar
 
 from novacron.protocol.codes import ErrorCode, MisuseError, ViolationError
 from novacron.protocol.frames import (
@@ -22,49 +19,12 @@ from novacron.protocol.frames import (
     encode_frame,
     encode_payload,
 )
+from novacron.record import Record
 
 MAX_METHOD_BYTES = 64
 
 Check = Callable[[Any], str]
 """Says what is wrong with a value, or nothing."""
-
-
-@dataclass_transform(frozen_default=True)
-class Record:
-    """An immutable value whose fields are its ``__slots__``, in order."""
-
-    __slots__: ClassVar[tuple[str, ...]] = ()
-
-    def __init__(self, *values: Any, **named: Any) -> None:
-        names = self.__slots__
-        if len(values) + len(named) != len(names):
-            raise TypeError(f"{type(self).__name__} takes {', '.join(names)}")
-        for name, value in zip(names, values, strict=False):
-            object.__setattr__(self, name, value)
-        for name in names[len(values) :]:
-            try:
-                object.__setattr__(self, name, named[name])
-            except KeyError:
-                raise TypeError(f"{type(self).__name__} needs {name}") from None
-
-    def _values(self) -> tuple[Any, ...]:
-        return tuple(getattr(self, name) for name in self.__slots__)
-
-    def __setattr__(self, name: str, value: Any) -> NoReturn:
-        raise AttributeError(f"{type(self).__name__} is immutable")
-
-    def __delattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{type(self).__name__} is immutable")
-
-    def __eq__(self, other: object) -> bool:
-        return type(other) is type(self) and other._values() == self._values()
-
-    def __hash__(self) -> int:
-        return hash((type(self), self._values()))
-
-    def __repr__(self) -> str:
-        shown = (f"{name}={getattr(self, name)!r}" for name in self.__slots__)
-        return f"{type(self).__name__}({', '.join(shown)})"
 
 
 def _unsigned(bits: int, minimum: int = 0) -> Check:
@@ -103,19 +63,40 @@ def _node_id(value: Any) -> str:
     return "must be a UUID in lower case"
 
 
-class Message(Record):
-    """Anything that travels in a frame."""
+# The types of fields, each with the check that both sender and receiver apply.
+Version = Annotated[int, _unsigned(8, 1)]
+U16 = Annotated[int, _unsigned(16)]
+U32 = Annotated[int, _unsigned(32)]
+U63 = Annotated[int, _unsigned(63)]
+U64 = Annotated[int, _unsigned(64)]
+FrameLimit = Annotated[int, _unsigned(32, 1024)]
+RequestLimit = Annotated[int, _unsigned(16, 1)]
+Uuid = Annotated[str, _node_id]
+Method = Annotated[str, _text(MAX_METHOD_BYTES)]
+Text64 = Annotated[str, _text(64)]
+Text256 = Annotated[str, _text(256)]
+Text300 = Annotated[str, _text(300)]
+Text512 = Annotated[str, _text(512)]
+Binary = Annotated[bytes, _binary]
 
-    __slots__: ClassVar[tuple[str, ...]] = ()
+
+class Message(Record):
+    """Anything that travels in a frame. Each field is annotated with one of the types above."""
+
     type: ClassVar[int]
     checks: ClassVar[tuple[Check, ...]]
-    """What each field must be, in the order of ``__slots__``."""
     open: ClassVar[bool] = False
     """Whether unknown keys are ignored."""
 
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        # Not by typing.get_type_hints, which would compile each annotation at every boot.
+        types = (globals()[cls.__annotations__[name]] for name in cls._fields)
+        cls.checks = tuple(each.__metadata__[0] for each in types)
+
 
 class Hello(Message):
-    """The initiator's first and the acceptor's first-seen message: who is there, and what it can.
+    """The first message of a session: the initiator's identity, versions, features and limits.
 
     ``minimum_version``/``maximum_version``: protocol versions spoken. ``node_id``: must be the one
     of the certificate. ``boot_id``: differs each time the node starts. ``address``: ``host:port``
@@ -125,134 +106,80 @@ class Hello(Message):
     nanoseconds since the epoch.
     """
 
-    __slots__ = (
-        "minimum_version",
-        "maximum_version",
-        "node_id",
-        "boot_id",
-        "address",
-        "required",
-        "optional",
-        "max_frame_bytes",
-        "max_in_flight",
-        "clock_ns",
-    )
-    minimum_version: int
-    maximum_version: int
-    node_id: str
-    boot_id: str
-    address: str
-    required: int
-    optional: int
-    max_frame_bytes: int
-    max_in_flight: int
-    clock_ns: int
+    minimum_version: Version
+    maximum_version: Version
+    node_id: Uuid
+    boot_id: Text64
+    address: Text300
+    required: U64
+    optional: U64
+    max_frame_bytes: FrameLimit
+    max_in_flight: RequestLimit
+    clock_ns: U63
     type: ClassVar[int] = 1
     open: ClassVar[bool] = True
-    checks: ClassVar[tuple[Check, ...]] = (
-        _unsigned(8, 1),
-        _unsigned(8, 1),
-        _node_id,
-        _text(64),
-        _text(300),
-        _unsigned(64),
-        _unsigned(64),
-        _unsigned(32, 1024),
-        _unsigned(16, 1),
-        _unsigned(63),
-    )
 
 
 class Welcome(Message):
     """The acceptor's answer: what was agreed on. ``version`` and ``features`` hold from here on;
     the rest is as in :class:`Hello`."""
 
-    __slots__ = (
-        "version",
-        "features",
-        "node_id",
-        "boot_id",
-        "address",
-        "max_frame_bytes",
-        "max_in_flight",
-        "clock_ns",
-    )
-    version: int
-    features: int
-    node_id: str
-    boot_id: str
-    address: str
-    max_frame_bytes: int
-    max_in_flight: int
-    clock_ns: int
+    version: Version
+    features: U64
+    node_id: Uuid
+    boot_id: Text64
+    address: Text300
+    max_frame_bytes: FrameLimit
+    max_in_flight: RequestLimit
+    clock_ns: U63
     type: ClassVar[int] = 2
     open: ClassVar[bool] = True
-    checks: ClassVar[tuple[Check, ...]] = (
-        _unsigned(8, 1),
-        _unsigned(64),
-        _node_id,
-        _text(64),
-        _text(300),
-        _unsigned(32, 1024),
-        _unsigned(16, 1),
-        _unsigned(63),
-    )
 
 
 class Ping(Message):
     """Asks for a Pong. ``sequence`` counts from 0 in each direction; ``clock_ns`` as in Hello."""
 
-    __slots__ = ("sequence", "clock_ns")
-    sequence: int
-    clock_ns: int
+    sequence: U32
+    clock_ns: U63
     type: ClassVar[int] = 3
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(32), _unsigned(63))
 
 
 class Pong(Message):
     """Answers the Ping of the same ``sequence``; ``ping_clock_ns`` is the Ping's, ``clock_ns`` the
     answering side's own."""
 
-    __slots__ = ("sequence", "ping_clock_ns", "clock_ns")
-    sequence: int
-    ping_clock_ns: int
-    clock_ns: int
+    sequence: U32
+    ping_clock_ns: U63
+    clock_ns: U63
     type: ClassVar[int] = 4
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(32), _unsigned(63), _unsigned(63))
 
 
 class Goodbye(Message):
     """The sender makes no more requests. It still answers, and still takes answers. ``reason`` is
     a :class:`~novacron.protocol.codes.GoodbyeReason`; an unknown one is no violation."""
 
-    __slots__ = ("reason", "message")
-    reason: int
-    message: str
+    reason: U16
+    message: Text256
     type: ClassVar[int] = 5
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(16), _text(256))
 
 
 class Error(Message):
     """The session is over; the sender closes the connection. ``code`` is an
     :class:`~novacron.protocol.codes.ErrorCode`; an unknown one is no violation."""
 
-    __slots__ = ("code", "message")
-    code: int
-    message: str
+    code: U16
+    message: Text512
     type: ClassVar[int] = 6
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(16), _text(512))
 
 
 class Request(Message):
     """Asks the other side to do ``method``. ``id`` is unused among the sender's open requests;
     ``body`` is the method's own affair."""
 
-    __slots__ = ("id", "method", "body")
-    id: int
-    method: str
-    body: bytes
+    id: U32
+    method: Method
+    body: Binary
     type: ClassVar[int] = 7
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(32), _text(MAX_METHOD_BYTES), _binary)
 
 
 def with_span(method: str, span: bytes) -> str:
@@ -274,25 +201,14 @@ class Response(Message):
     """Answers the request ``id``. ``status`` 0 is success and ``body`` the result; otherwise
     ``message`` says what failed."""
 
-    __slots__ = ("id", "status", "message", "body")
-    id: int
-    status: int
-    message: str
-    body: bytes
+    id: U32
+    status: U16
+    message: Text512
+    body: Binary
     type: ClassVar[int] = 8
-    checks: ClassVar[tuple[Check, ...]] = (_unsigned(32), _unsigned(16), _text(512), _binary)
 
 
-MESSAGES: tuple[type[Message], ...] = (
-    Hello,
-    Welcome,
-    Ping,
-    Pong,
-    Goodbye,
-    Error,
-    Request,
-    Response,
-)
+MESSAGES = tuple(Message.__subclasses__())
 _BY_TYPE: dict[int, type[Message]] = {message.type: message for message in MESSAGES}
 
 
@@ -303,14 +219,10 @@ def encode(message: Message, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> byte
       MisuseError: a field is out of its range, or the frame over *max_payload* bytes.
     """
     kind = type(message)
-    fields: dict[str, Any] = {}
-    for name, check in zip(kind.__slots__, kind.checks, strict=True):
-        value = getattr(message, name)
-        fault = check(value)
-        if fault:
+    for name, check, value in zip(kind._fields, kind.checks, message, strict=True):
+        if fault := check(value):
             raise MisuseError(f"cannot send {kind.__name__}", why=f"{name} {fault}")
-        fields[name] = value
-    return encode_frame(kind.type, encode_payload(fields), max_payload=max_payload)
+    return encode_frame(kind.type, encode_payload(message._asdict()), max_payload=max_payload)
 
 
 def decode(frame: Frame) -> Message:
@@ -326,7 +238,7 @@ def decode(frame: Frame) -> Message:
     if type(fields) is not dict:
         raise ViolationError(ErrorCode.MESSAGE, f"{kind.__name__} is not a map")
     values = []
-    for name, check in zip(kind.__slots__, kind.checks, strict=True):
+    for name, check in zip(kind._fields, kind.checks, strict=True):
         if name not in fields:
             raise ViolationError(ErrorCode.MESSAGE, f"{kind.__name__} lacks {name}")
         value = fields[name]

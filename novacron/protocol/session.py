@@ -17,6 +17,8 @@ from typing import Final
 
 from novacron.protocol.codes import (
     FEATURE_REQUESTS,
+    PROTOCOL_MAXIMUM,
+    PROTOCOL_MINIMUM,
     ErrorCode,
     MisuseError,
     ViolationError,
@@ -28,12 +30,8 @@ from novacron.protocol.events import (
     Established,
     Event,
     Failed,
-    GoodbyeReceived,
     Measured,
-    PingReceived,
     RefusedError,
-    RequestReceived,
-    ResponseReceived,
     SessionTimeoutError,
     Transmit,
 )
@@ -52,8 +50,8 @@ from novacron.protocol.messages import (
     decode,
     encode,
 )
-from novacron.protocol.party import LocalParty
 from novacron.protocol.states import ENDED, HANDSHAKE, RECEIVE, SEND, SETTLED, Role, State
+from novacron.record import Record
 
 HANDSHAKE_MAX_PAYLOAD: Final = 4096
 """Bytes. A Hello with every field at its longest is under 800."""
@@ -64,6 +62,23 @@ MAX_EXTRA_PINGS: Final = 20
 MAX_PINGS_PER_SECOND: Final = 100
 """Five times what :data:`MIN_PING_INTERVAL` allows: answering costs us more than asking costs the
 peer, so a flood is a violation."""
+
+
+class LocalParty(Record):
+    """This side's identity, limits and timeouts (seconds); see :class:`Hello` for the fields."""
+
+    node_id: str
+    boot_id: str
+    address: str = ""
+    required: int = 0
+    optional: int = FEATURE_REQUESTS
+    max_frame_bytes: int = 1024 * 1024
+    max_in_flight: int = 64
+    handshake_timeout: float = 10.0
+    idle_timeout: float = 60.0
+    ping_interval: float = 5.0
+    minimum_version: int = PROTOCOL_MINIMUM
+    maximum_version: int = PROTOCOL_MAXIMUM
 
 
 class SessionMachine:
@@ -106,10 +121,12 @@ class SessionMachine:
         self._ping_window = now
         self._pings_in_window = 0
         self._next_request = 0
-        self._asked: set[int] = set()
-        self._owed: set[int] = set()
+        self.asked: set[int] = set()
+        """Ids of our requests that the peer has not answered yet."""
+        self.owed: set[int] = set()
+        """Ids of the peer's requests that we have not answered yet."""
 
-    # What we say ------------------------------------------------------------------------------
+    # Sending ----------------------------------------------------------------------------------
 
     def start(self) -> bytes:
         """The Hello of the initiator.
@@ -117,25 +134,15 @@ class SessionMachine:
         Raises:
           MisuseError: this is the acceptor, or it was sent already.
         """
-        local = self.local
-        return self.send(
-            Hello(
-                local.minimum_version,
-                local.maximum_version,
-                local.node_id,
-                local.boot_id,
-                local.address,
-                local.required,
-                local.optional,
-                local.max_frame_bytes,
-                local.max_in_flight,
-                self._wall_clock_ns(),
-            )
-        )
+        return self.send(Hello._read(self._introduction()))
+
+    def _introduction(self) -> dict[str, object]:
+        """The fields of Hello and Welcome that describe this node."""
+        return self.local._asdict() | {"clock_ns": self._wall_clock_ns()}
 
     def next_request_id(self) -> int:
         """An id that no open request has."""
-        while self._next_request in self._asked:
+        while self._next_request in self.asked:
             self._next_request = (self._next_request + 1) & 0xFFFFFFFF
         return self._next_request
 
@@ -155,18 +162,8 @@ class SessionMachine:
             self.state is State.OPEN
             and self.peer is not None
             and self.takes_requests
-            and len(self._asked) < self.peer.max_in_flight
+            and len(self.asked) < self.peer.max_in_flight
         )
-
-    @property
-    def owed(self) -> int:
-        """Requests of the peer that are not answered yet."""
-        return len(self._owed)
-
-    @property
-    def asked(self) -> int:
-        """Requests to the peer that it has not answered yet."""
-        return len(self._asked)
 
     def send(self, message: Message) -> bytes:
         """The bytes of *message*; the machine counts it as sent.
@@ -182,33 +179,33 @@ class SessionMachine:
                 f"cannot send {kind.__name__}", why=f"the session is in state {self.state}"
             )
         if isinstance(message, Request):
-            if not self.may_request or message.id in self._asked:
+            if not self.may_request or message.id in self.asked:
                 raise MisuseError(
                     "cannot send a request",
                     why="requests were not agreed on, the peer's limit of open ones is reached, "
                     "or the id is taken",
                 )
-        elif isinstance(message, Response) and message.id not in self._owed:
+        elif isinstance(message, Response) and message.id not in self.owed:
             raise MisuseError("cannot send a response", why=f"no request {message.id} is open")
         limit = HANDSHAKE_MAX_PAYLOAD if self.peer is None else self.peer.max_frame_bytes
         data = encode(message, max_payload=limit)
         if isinstance(message, Request):
-            self._asked.add(message.id)
+            self.asked.add(message.id)
             self._next_request = (message.id + 1) & 0xFFFFFFFF
         elif isinstance(message, Response):
-            self._owed.discard(message.id)
+            self.owed.discard(message.id)
         self.state = successor
         return data
 
     def settle(self) -> list[Event]:
         """Call after :meth:`send`: says when that was the last thing to do."""
         successor = SETTLED.get(self.state)
-        if successor is None or self._asked or self._owed:
+        if successor is None or self.asked or self.owed:
             return []
         self.state = successor
         return [Closed()]
 
-    # What we hear -----------------------------------------------------------------------------
+    # Receiving --------------------------------------------------------------------------------
 
     def receive(self, data: bytes, now: float) -> list[Event]:
         """Take bytes from the connection. After the end of the session they are ignored.
@@ -252,20 +249,20 @@ class SessionMachine:
             self._count_ping(now)
             self.state = successor
             pong = Pong(message.sequence, message.clock_ns, self._wall_clock_ns())
-            events += (PingReceived(message.sequence), Transmit(self.send(pong)))
+            events += (message, Transmit(self.send(pong)))
         elif isinstance(message, Pong):
             self._take_pong(message, now, events)
         elif isinstance(message, Request):
             self._take_request(message, events)
         elif isinstance(message, Response):
-            if message.id not in self._asked:
+            if message.id not in self.asked:
                 raise ViolationError(
                     ErrorCode.STATE, f"the peer answered request {message.id}, which is not open"
                 )
-            self._asked.discard(message.id)
-            events.append(ResponseReceived(message))
+            self.asked.discard(message.id)
+            events.append(message)
         elif isinstance(message, Goodbye):
-            events.append(GoodbyeReceived(message.message, message.reason))
+            events.append(message)
         elif isinstance(message, Error):
             events.append(Failed("refused", RefusedError(message.code, message.message)))
         elif isinstance(message, Hello):
@@ -273,7 +270,7 @@ class SessionMachine:
             return
         elif isinstance(message, Welcome):
             self._check_welcome(message)
-            self._establish(message.version, message.features, message, now, events)
+            self._establish(Established._read(message._asdict()), now, events)
         self.state = successor
 
     def _count_ping(self, now: float) -> None:
@@ -304,15 +301,15 @@ class SessionMachine:
     def _take_request(self, request: Request, events: list[Event]) -> None:
         if not self.takes_requests:
             raise ViolationError(ErrorCode.STATE, "the peer sent a request; none were agreed on")
-        if request.id in self._owed:
+        if request.id in self.owed:
             raise ViolationError(ErrorCode.STATE, f"request {request.id} is open already")
-        if len(self._owed) >= self.local.max_in_flight:
+        if len(self.owed) >= self.local.max_in_flight:
             raise ViolationError(
                 ErrorCode.LIMIT,
                 f"the peer has more than {self.local.max_in_flight} requests open",
             )
-        self._owed.add(request.id)
-        events.append(RequestReceived(request))
+        self.owed.add(request.id)
+        events.append(request)
 
     # Handshake --------------------------------------------------------------------------------
 
@@ -333,18 +330,9 @@ class SessionMachine:
         self._check_features(hello.required & ~known, "the peer requires", "this node lacks")
         self._check_features(local.required & ~offered, "this node requires", "the peer lacks")
         self.state = successor
-        welcome = Welcome(
-            version,
-            offered & known,
-            local.node_id,
-            local.boot_id,
-            local.address,
-            local.max_frame_bytes,
-            local.max_in_flight,
-            self._wall_clock_ns(),
-        )
-        events.append(Transmit(self.send(welcome)))
-        self._establish(version, offered & known, hello, now, events)
+        agreed = {"version": version, "features": offered & known}
+        events.append(Transmit(self.send(Welcome._read(self._introduction() | agreed))))
+        self._establish(Established._read(hello._asdict() | agreed), now, events)
 
     def _check_welcome(self, welcome: Welcome) -> None:
         self._check_identity(welcome)
@@ -392,23 +380,8 @@ class SessionMachine:
                 why=f"its certificate was issued for {self._certified_id}",
             )
 
-    def _establish(
-        self,
-        version: int,
-        features: int,
-        peer: Hello | Welcome,
-        now: float,
-        events: list[Event],
-    ) -> None:
-        self.peer = Established(
-            version,
-            features,
-            peer.node_id,
-            peer.boot_id,
-            peer.address,
-            peer.max_frame_bytes,
-            peer.max_in_flight,
-        )
+    def _establish(self, peer: Established, now: float, events: list[Event]) -> None:
+        self.peer = peer
         self._decoder.max_payload = self.local.max_frame_bytes
         self._next_ping = now
         events.append(self.peer)

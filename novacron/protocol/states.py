@@ -41,38 +41,21 @@ class State(enum.StrEnum):
 
 Table = dict[State, dict[type[Message], State]]
 
+
+def _established(state: State) -> dict[type[Message], State]:
+    """The transitions that all states between the handshake and the end have in common."""
+    return {Ping: state, Pong: state, Response: state, Error: State.FAILED}
+
+
 SEND: Final[Table] = {
     State.START: {Hello: State.AWAIT_WELCOME, Error: State.FAILED},
     State.AWAIT_WELCOME: {Error: State.FAILED},
     State.AWAIT_HELLO: {Error: State.FAILED},
     State.ANSWER_HELLO: {Welcome: State.OPEN, Error: State.FAILED},
-    State.OPEN: {
-        Ping: State.OPEN,
-        Pong: State.OPEN,
-        Request: State.OPEN,
-        Response: State.OPEN,
-        Goodbye: State.LEAVING,
-        Error: State.FAILED,
-    },
-    State.LEAVING: {
-        Ping: State.LEAVING,
-        Pong: State.LEAVING,
-        Response: State.LEAVING,
-        Error: State.FAILED,
-    },
-    State.LEFT: {
-        Ping: State.LEFT,
-        Pong: State.LEFT,
-        Response: State.LEFT,
-        Goodbye: State.FINISHING,
-        Error: State.FAILED,
-    },
-    State.FINISHING: {
-        Ping: State.FINISHING,
-        Pong: State.FINISHING,
-        Response: State.FINISHING,
-        Error: State.FAILED,
-    },
+    State.OPEN: _established(State.OPEN) | {Request: State.OPEN, Goodbye: State.LEAVING},
+    State.LEAVING: _established(State.LEAVING),
+    State.LEFT: _established(State.LEFT) | {Goodbye: State.FINISHING},
+    State.FINISHING: _established(State.FINISHING),
     State.CLOSED: {},
     State.FAILED: {},
 }
@@ -83,35 +66,11 @@ RECEIVE: Final[Table] = {
     State.AWAIT_WELCOME: {Welcome: State.OPEN, Error: State.FAILED},
     State.AWAIT_HELLO: {Hello: State.ANSWER_HELLO, Error: State.FAILED},
     State.ANSWER_HELLO: {},
-    State.OPEN: {
-        Ping: State.OPEN,
-        Pong: State.OPEN,
-        Request: State.OPEN,
-        Response: State.OPEN,
-        Goodbye: State.LEFT,
-        Error: State.FAILED,
-    },
-    State.LEAVING: {
-        # Requests too: the peer may have asked before it saw our Goodbye.
-        Ping: State.LEAVING,
-        Pong: State.LEAVING,
-        Request: State.LEAVING,
-        Response: State.LEAVING,
-        Goodbye: State.FINISHING,
-        Error: State.FAILED,
-    },
-    State.LEFT: {
-        Ping: State.LEFT,
-        Pong: State.LEFT,
-        Response: State.LEFT,
-        Error: State.FAILED,
-    },
-    State.FINISHING: {
-        Ping: State.FINISHING,
-        Pong: State.FINISHING,
-        Response: State.FINISHING,
-        Error: State.FAILED,
-    },
+    State.OPEN: _established(State.OPEN) | {Request: State.OPEN, Goodbye: State.LEFT},
+    # Requests too: the peer may have asked before it saw our Goodbye.
+    State.LEAVING: _established(State.LEAVING) | {Request: State.LEAVING, Goodbye: State.FINISHING},
+    State.LEFT: _established(State.LEFT),
+    State.FINISHING: _established(State.FINISHING),
     State.CLOSED: {},
     State.FAILED: {},
 }

@@ -25,7 +25,7 @@ from novacron.network.metrics import HANDSHAKE_FAILURES, SEED_CONNECTED
 from novacron.network.session import PeerSession
 from novacron.network.tcp_tls import TlsDialer
 from novacron.protocol.events import ConnectionLostError, SessionTimeoutError
-from novacron.protocol.party import local_party
+from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from novacron.security import Security
 from tests.network.authority import Authority, Certificates, node_id
@@ -151,7 +151,7 @@ async def test_a_peer_that_does_not_answer_the_goodbye_is_not_waited_for(
             mute = PeerSession(
                 stream,
                 Role.INITIATOR,
-                local_party(node_id(2), "boot"),
+                LocalParty(node_id(2), "boot"),
                 node.id,
                 {},
                 started_at=trio.current_time(),

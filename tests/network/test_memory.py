@@ -11,7 +11,7 @@ import trio
 
 from novacron.network.session import PeerSession
 from novacron.network.tcp_tls import TlsDialer
-from novacron.protocol.party import local_party
+from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from tests.network.authority import Authority, Certificates, node_id
 
@@ -65,7 +65,7 @@ async def test_a_session_takes_little_memory(authority: Authority) -> None:
                     session = PeerSession(
                         stream,
                         Role.INITIATOR,
-                        local_party(own, "boot", ping_interval=3600),
+                        LocalParty(own, "boot", ping_interval=3600),
                         node_id(1),
                         {},
                         started_at=trio.current_time(),

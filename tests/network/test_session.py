@@ -18,8 +18,7 @@ from novacron.network.session import QUEUE_FRAMES, PeerSession, RequestHandler
 from novacron.protocol.codes import GoodbyeReason, MisuseError
 from novacron.protocol.events import Closed, ConnectionLostError, Failed, SessionTimeoutError
 from novacron.protocol.messages import Ping, Request, encode
-from novacron.protocol.party import local_party
-from novacron.protocol.session import SessionMachine
+from novacron.protocol.session import LocalParty, SessionMachine
 from novacron.protocol.states import Role
 from tests.network.authority import node_id
 
@@ -36,7 +35,7 @@ def open_session(
     return PeerSession(
         stream,
         role,
-        local_party(own, "boot", **party),
+        LocalParty(own, "boot", **party),
         other,
         handlers or {},
         started_at=trio.current_time(),
@@ -68,7 +67,7 @@ async def raw_peer(**party: Any) -> tuple[MemoryStream, PeerSession]:
     near, far = memory_stream_pair("near:1", b"", "far:1", b"")
     session = open_session(far, Role.ACCEPTOR, **party)
     machine = SessionMachine(
-        Role.INITIATOR, local_party(A, "boot"), certified_id=B, now=trio.current_time()
+        Role.INITIATOR, LocalParty(A, "boot"), certified_id=B, now=trio.current_time()
     )
     await near.send_all(machine.start())
     await session.handshake()
@@ -189,7 +188,7 @@ async def test_requests_that_come_with_the_handshake_are_answered(
     near, far = memory_stream_pair("near:1", b"", "far:1", b"")
     session = open_session(near, Role.INITIATOR, {"echo": echo})
     machine = SessionMachine(
-        Role.ACCEPTOR, local_party(B, "boot"), certified_id=A, now=trio.current_time()
+        Role.ACCEPTOR, LocalParty(B, "boot"), certified_id=A, now=trio.current_time()
     )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(session.handshake)
@@ -238,7 +237,7 @@ async def test_a_cancelled_request_leaves_the_session_in_order(
         for _ in range(5):
             with trio.move_on_after(0.1):
                 await first.request("slow", b"", within=60)
-        assert first.machine.asked == 5
+        assert len(first.machine.asked) == 5
         first.leave(GoodbyeReason.UNNEEDED, "")
         await first.ended.wait()
         await second.ended.wait()

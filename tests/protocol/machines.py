@@ -8,8 +8,7 @@ from novacron.protocol import messages as m
 from novacron.protocol.events import Event, Failed, Transmit
 from novacron.protocol.frames import FrameDecoder
 from novacron.protocol.messages import decode
-from novacron.protocol.party import local_party
-from novacron.protocol.session import SessionMachine
+from novacron.protocol.session import LocalParty, SessionMachine
 from novacron.protocol.states import Role, State
 
 A = "00000000-0000-4000-8000-00000000000a"
@@ -22,7 +21,7 @@ def make(
     node_id = party.pop("node_id", A if role is Role.INITIATOR else B)
     return SessionMachine(
         role,
-        local_party(node_id, "boot", **party),
+        LocalParty(node_id, "boot", **party),
         certified_id=certified,
         now=now,
         wall_clock_ns=lambda: 1_000,

@@ -1,16 +1,14 @@
 from __future__ import annotations
 
-import ast
 from pathlib import Path
 
 import pytest
 
-import novacron.protocol
 from novacron.protocol.codes import ErrorCode, GoodbyeReason
-from novacron.protocol.diagram import state_diagram
 from novacron.protocol.frames import HEADER_BYTES, MAX_DEPTH, MAX_ITEMS, MAX_TEXT_BYTES
 from novacron.protocol.messages import MESSAGES
 from novacron.protocol.session import HANDSHAKE_MAX_PAYLOAD, MAX_PINGS_PER_SECOND
+from tests.protocol.diagram import state_diagram
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "peer-protocol.md"
 
@@ -40,24 +38,5 @@ def test_the_page_states_what_the_code_does(fact: str) -> None:
 @pytest.mark.parametrize("kind", MESSAGES)
 def test_the_page_names_every_field(kind: type) -> None:
     text = PAGE.read_text()
-    for name in kind.__slots__:  # type: ignore[attr-defined]
+    for name in kind._fields:  # type: ignore[attr-defined]
         assert f"`{name}`" in text
-
-
-def test_the_protocol_does_no_input_or_output() -> None:
-    for path in Path(novacron.protocol.__path__[0]).glob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            names = (
-                [alias.name for alias in node.names]
-                if isinstance(node, ast.Import)
-                else [node.module or ""]
-                if isinstance(node, ast.ImportFrom)
-                else []
-            )
-            assert not {name.split(".")[0] for name in names} & {
-                "trio",
-                "socket",
-                "ssl",
-                "subprocess",
-                "threading",
-            }

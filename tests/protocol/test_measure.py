@@ -26,7 +26,7 @@ def test_the_round_trip_follows_rfc_6298_by_hand() -> None:
     assert trip.variation == pytest.approx(0.5)
     assert trip.smoothed == pytest.approx(0.9)
     assert trip.timeout == pytest.approx(0.9 + 4 * 0.5)
-    assert (trip.latest, trip.minimum) == (1.6, 0.8)
+    assert trip.minimum == 0.8
 
 
 @given(st.lists(SECONDS, min_size=1, max_size=50))

@@ -10,12 +10,8 @@ from novacron.protocol.events import (
     Closed,
     Established,
     Event,
-    GoodbyeReceived,
     Measured,
-    PingReceived,
     RefusedError,
-    RequestReceived,
-    ResponseReceived,
 )
 from novacron.protocol.messages import encode
 from novacron.protocol.session import (
@@ -154,7 +150,7 @@ def test_pings_are_answered_and_measured() -> None:
     assert initiator.next_deadline() == 2.0
     assert initiator.tick(1.9) == []
     pong = acceptor.receive(sent(ping), 0.1)
-    assert others(pong) == [PingReceived(0)]
+    assert others(pong) == [m.Ping(0, 1_000)]
     assert told(pong) == m.Pong(0, 1_000, 1_000)
     assert initiator.receive(sent(pong), 0.25) == [Measured(0.25)]
     assert initiator.receive(sent(pong), 0.30) == []  # a second time: nothing to measure
@@ -246,10 +242,10 @@ def test_requests_and_responses_meet_by_id() -> None:
     data = initiator.send(first)
     assert initiator.next_request_id() == 1
     data += initiator.send(second)
-    assert acceptor.receive(data, 0.0) == [RequestReceived(first), RequestReceived(second)]
+    assert acceptor.receive(data, 0.0) == [first, second]
     answer = m.Response(1, 0, "", b"!")
-    assert initiator.receive(acceptor.send(answer), 0.0) == [ResponseReceived(answer)]
-    assert (initiator.asked, acceptor.owed) == (1, 1)
+    assert initiator.receive(acceptor.send(answer), 0.0) == [answer]
+    assert (initiator.asked, acceptor.owed) == ({0}, {0})
 
 
 def test_no_more_requests_than_the_peer_takes() -> None:
@@ -286,7 +282,7 @@ def test_a_response_needs_a_request_and_a_frame_the_peers_limit() -> None:
         initiator.send(m.Response(0, 0, "", b""))
     with pytest.raises(MisuseError, match="cannot send a frame"):
         initiator.send(m.Request(0, "x", bytes(2000)))
-    assert initiator.asked == 0
+    assert not initiator.asked
 
 
 # --- the end ----------------------------------------------------------------------------------
@@ -295,15 +291,15 @@ def test_a_response_needs_a_request_and_a_frame_the_peers_limit() -> None:
 def test_goodbyes_end_a_session_once_everything_is_answered() -> None:
     initiator, acceptor = pair()
     acceptor.receive(initiator.send(m.Request(0, "slow", b"")), 0.0)
-    assert acceptor.receive(initiator.send(m.Goodbye(1, "bye")), 0.0) == [GoodbyeReceived("bye", 1)]
+    assert acceptor.receive(initiator.send(m.Goodbye(1, "bye")), 0.0) == [m.Goodbye(1, "bye")]
     assert acceptor.state is State.LEFT
-    assert initiator.receive(acceptor.send(m.Goodbye(3, "")), 0.0) == [GoodbyeReceived("", 3)]
+    assert initiator.receive(acceptor.send(m.Goodbye(3, "")), 0.0) == [m.Goodbye(3, "")]
     assert [initiator.state, acceptor.state] == [State.FINISHING, State.FINISHING]
     assert acceptor.settle() == []
     answer = m.Response(0, 0, "", b"done")
     data = acceptor.send(answer)
     assert acceptor.settle() == [Closed()]
-    assert initiator.receive(data, 0.0) == [ResponseReceived(answer), Closed()]
+    assert initiator.receive(data, 0.0) == [answer, Closed()]
     assert initiator.receive_eof() == acceptor.receive_eof() == []
     assert initiator.next_deadline() == float("inf")
 
@@ -316,7 +312,7 @@ def test_goodbyes_that_cross_end_it_too() -> None:
         request + acceptor.send(m.Goodbye(1, "")),
     )
     assert not [e for e in acceptor.receive(to_acceptor, 0.0) if isinstance(e, Closed)]
-    assert isinstance(initiator.receive(to_initiator, 0.0)[0], RequestReceived)
+    assert isinstance(initiator.receive(to_initiator, 0.0)[0], m.Request)
     data = initiator.send(m.Response(0, 0, "", b""))
     assert initiator.settle() == [Closed()]
     assert isinstance(acceptor.receive(data, 0.0)[-1], Closed)

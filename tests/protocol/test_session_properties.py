@@ -101,7 +101,7 @@ class TwoEnds(RuleBasedStateMachine):
     @rule(side=st.integers(0, 1))
     def answer(self, side: int) -> None:
         end = self.ends[side]
-        for id in sorted(end._owed):
+        for id in sorted(end.owed):
             self.wires[side].extend(end.send(m.Response(id, 0, "", b"")))
         self.take(side, end.settle())
 

@@ -11,8 +11,7 @@ import pytest
 from novacron.protocol.events import Closed, Failed, Transmit
 from novacron.protocol.frames import FrameDecoder
 from novacron.protocol.messages import MESSAGES, Goodbye, Message, Request, Response, decode, encode
-from novacron.protocol.party import local_party
-from novacron.protocol.session import HANDSHAKE_MAX_PAYLOAD, SessionMachine
+from novacron.protocol.session import HANDSHAKE_MAX_PAYLOAD, LocalParty, SessionMachine
 from novacron.protocol.states import Role, State
 from tests.protocol.strategies import violation_of
 
@@ -61,7 +60,7 @@ def test_the_session_vector_is_what_two_machines_say() -> None:
     ends = {
         role: SessionMachine(
             Role(role),
-            local_party(node_id, boot_id, address=address),
+            LocalParty(node_id, boot_id, address=address),
             certified_id=None,
             now=0.0,
             wall_clock_ns=lambda role=role: times[role],  # type: ignore[misc]

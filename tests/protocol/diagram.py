@@ -11,7 +11,9 @@ def state_diagram() -> str:
     arrows: dict[tuple[State, State], list[str]] = {}
     for verb, table in (("send", SEND), ("receive", RECEIVE)):
         for state, row in table.items():
-            for message, successor in row.items():
+            for message, successor in sorted(
+                row.items(), key=lambda pair: (pair[1] != state, pair[0].type)
+            ):
                 if successor is not State.FAILED:
                     arrows.setdefault((state, successor), []).append(f"{verb} {message.__name__}")
     for state, successor in SETTLED.items():
