@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,6 +16,7 @@ import trio.lowlevel
 
 from bench.harness import percentile
 from novacron.cache import Cache
+from novacron.cache.memory import MemoryCache
 from novacron.config.schema import CacheSettings
 from novacron.network import Network
 from novacron.security import Security
@@ -55,22 +57,25 @@ def component(request: dict[str, Any]) -> Cache:
 
 
 @asynccontextmanager
-async def running(request: dict[str, Any]) -> AsyncIterator[Cache]:
+async def running(request: dict[str, Any]) -> AsyncIterator[MemoryCache]:
     cache = component(request)
     async with trio.open_nursery() as nursery:
         await cache.initialize(nursery)
         try:
-            yield cache
+            yield cache.store
         finally:
             await cache.shutdown()
             nursery.cancel_scope.cancel()
 
 
+async def _load() -> bytes:
+    return _VALUE
+
+
 async def memory_hits(request: dict[str, Any]) -> dict[str, float]:
-    """Hits a second, through the component."""
+    """Hits a second in the store of the component."""
     async with running(request) as cache:
-        await cache.set("key", _VALUE)
-        await cache.get("key")  # brings it into memory
+        await cache.get_or_load("key", _load)
         began, hits, seconds = time.perf_counter(), 0, request["seconds"]
         while time.perf_counter() - began < seconds:
             if request["work"] == "get":
@@ -120,10 +125,12 @@ async def redis_hits(request: dict[str, Any]) -> dict[str, float]:
 
 
 async def redis_writes(request: dict[str, Any]) -> dict[str, float]:
+    """Misses: each claims its key in Redis, loads the value, and writes it there."""
+    run = os.getpid()
     async with running(request) as cache:
 
         async def write(number: int) -> None:
-            await cache.set(f"written:{number % 1000}", _VALUE)
+            await cache.get_or_load(f"written:{run}:{number}", _load)
 
         return await repeated(write, request["tasks"], request["seconds"])
 

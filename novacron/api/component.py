@@ -227,4 +227,6 @@ def _cluster_tokens(
         return None
     from novacron.cluster.tokens import ClusterTokens
 
-    return ClusterTokens(database, cache, settings.security.cluster_token_seconds)
+    return ClusterTokens(
+        database, cache.store if cache else None, settings.security.cluster_token_seconds
+    )

@@ -1,8 +1,8 @@
-"""Values kept for a while: a seam, with this process's memory and a shared Redis behind it."""
+"""A read-through cache: in this process's memory, and optionally in a Redis that the nodes share."""
 
 from __future__ import annotations
 
 from novacron.cache.component import Cache
-from novacron.cache.store import CacheStatistics, CacheStore, Listener, Loader
+from novacron.cache.memory import Listener, Loader
 
-__all__ = ["Cache", "CacheStatistics", "CacheStore", "Listener", "Loader"]
+__all__ = ["Cache", "Listener", "Loader"]

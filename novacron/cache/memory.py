@@ -1,31 +1,31 @@
-"""The cache in this process's memory."""
+"""The cache in this process's memory.
+
+A cache may forget anything at any moment. Values enter only through a loader, so the caller can always
+make them again. They are bytes, so that one node can read what another wrote.
+"""
 
 from __future__ import annotations
 
 import math
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import ClassVar
 
 import trio
 from cachetools import TLRUCache
 
-from novacron.cache.flights import Flight, Flights
-from novacron.cache.store import (
-    CacheInvalidError,
-    CacheLimitError,
-    CacheStatistics,
-    Listener,
-    Loader,
-)
+from novacron.cache.errors import CacheInvalidError, CacheLimitError
 from novacron.observe import Counter, Gauge
 
+Loader = Callable[[], Awaitable[bytes]]
+Listener = Callable[[str | None], None]
+"""Is called with a key that has changed, or with None if any key may have. Must not raise."""
 Entry = tuple[bytes, float, int]
-"""Value, when it ends, bytes it counts for."""
+"""The value, its expiry, and the bytes that it counts against the limit."""
 
 ENTRY_BYTES = 560
-"""What one entry costs besides the bytes of key and value: the objects' headers, this tuple, the
+"""Memory that one entry costs besides the bytes of key and value: the objects' headers, this tuple, the
 dictionary slots, the expiry heap's item and the removed item that may still lie beside it. Measured
 as resident memory for each of 300,000 small entries that were all overwritten twice (CPython 3.11:
 515 bytes), rounded up."""
@@ -44,7 +44,7 @@ ENGINE = "memory"
 
 
 class _Entries(TLRUCache[str, Entry]):
-    """Counts what had to go before its time."""
+    """The entries, least recently used first out; counts its evictions."""
 
     def __init__(self, max_bytes: int, clock: Callable[[], float]) -> None:
         super().__init__(
@@ -61,17 +61,28 @@ class _Entries(TLRUCache[str, Entry]):
         return super().popitem()
 
 
-class MemoryCache:
-    """A :class:`~novacron.cache.store.CacheStore` that holds at most *max_bytes*.
+class Load:
+    """A running load of one key, which other callers of that key wait for ("single flight")."""
 
-    Nothing here blocks: the methods are async because the seam is, and return without a
-    checkpoint (:meth:`get_or_load` apart). :meth:`get_nowait` is the same path without a coroutine.
-    For use by one thread.
+    def __init__(self, until: float) -> None:
+        self.until = until
+        """For a caller that arrives after this time, the result is too stale."""
+        self.done = trio.Event()
+        self.value: bytes | None = None
+        self.failure: Exception | None = None
+
+
+class MemoryCache:
+    """A cache of at most *max_bytes*, for use by one thread.
+
+    :meth:`get` and :meth:`delete` are async for the sake of the subclass on Redis; here they return
+    without a checkpoint.
 
     Args:
-      ttl: seconds a value lives, from when its loader began; *longest* at most, whoever says what.
+      ttl: default lifetime of a value in seconds, counted from the start of its loader.
+      longest: upper limit of every lifetime.
       clock: monotonic, in seconds.
-      tell: called with each key that is changed here, None for all, once it is changed.
+      tell: called with each key that was deleted here.
     """
 
     engine: ClassVar[str] = ENGINE
@@ -91,149 +102,137 @@ class MemoryCache:
         self._clock = clock
         self._tell = tell
         self._entries = _Entries(max_bytes, clock)
-        self._flights = Flights(clock, longest)
+        self._loads: dict[str, Load] = {}
+        """The running loads whose key has not changed since they began."""
         self._listeners: list[Listener] = []
-        self._hits = 0
-        self._misses = 0
-        self._sets = 0
-        self._deletes = 0
-        self._load_count = 0
-        self._load_failures = 0
-        self._oversize = 0
+        self._counts = dict.fromkeys(
+            ("hits", "misses", "sets", "deletes", "loads", "load_failures", "oversize"), 0
+        )
 
     def get_nowait(self, key: str) -> bytes | None:
-        """Like :meth:`get`."""
+        """The value, if it is in this process's memory."""
         try:
             value = self._entries[key][0]
         except KeyError:
-            self._misses += 1
+            self._counts["misses"] += 1
             MISSES.inc(ENGINE)
             return None
-        self._hits += 1
+        self._counts["hits"] += 1
         HITS.inc(ENGINE)
         return value
 
     async def get(self, key: str) -> bytes | None:
+        """The value, or None if there is none or it has expired."""
         return self.get_nowait(key)
 
-    async def set(self, key: str, value: bytes, *, ttl: float | None = None) -> None:
-        try:
-            self._replace(key, value, ttl)
-        finally:
-            self._tell(key)
-
     async def delete(self, key: str) -> bool:
+        """Invalidate *key* on all nodes. Returns whether there was a value."""
         there = self.forget(key)
-        self._deletes += there
+        self._counts["deletes"] += there
         self._tell(key)
         return there
 
     async def get_or_load(self, key: str, loader: Loader, *, ttl: float | None = None) -> bytes:
+        """The cached value, or else the result of *loader*, which is kept for *ttl* seconds.
+
+        One loader runs for a key at a time; other callers wait and get its value or its exception. If the
+        loading caller is cancelled, a waiting one takes over. If the key is deleted during the load, the
+        result goes to the callers that already wait, and is not kept.
+
+        Raises:
+          CacheLimitError: the value is larger than the whole cache.
+          CacheInvalidError: the key, the value or *ttl* is not usable.
+        """
         await trio.lowlevel.checkpoint()
-
-        async def load(flight: Flight) -> bytes:
-            return await self._load(key, loader, ttl, flight)
-
-        return await self._flights.run(key, self.get_nowait, load)
-
-    async def clear(self) -> None:
-        self.forget_all()
-        self._tell(None)
-
-    def watch(self, listener: Listener) -> None:
-        self._listeners.append(listener)
-
-    def forget(self, key: str) -> bool:
-        """*key* has changed, here or on another node; whether there was a value in memory."""
-        self._flights.forget(key)
-        for listener in self._listeners:
-            listener(key)
-        return self._entries.pop(key, None) is not None
-
-    def forget_all(self) -> None:
-        """Like :meth:`forget` for every key."""
-        self._flights.clear()
-        for listener in self._listeners:
-            listener(None)
-        # Not entries.clear(): some releases drop one entry after the other as if evicted.
-        entries = _Entries(self._max_bytes, self._clock)
-        entries.evictions = self._entries.evictions
-        self._entries = entries
-        BYTES.set(0, ENGINE)
-
-    def statistics(self) -> CacheStatistics:
-        self._entries.expire()
-        return CacheStatistics(
-            hits=self._hits,
-            misses=self._misses,
-            sets=self._sets,
-            deletes=self._deletes,
-            loads=self._load_count,
-            load_failures=self._load_failures,
-            evictions=self._entries.evictions,
-            oversize=self._oversize,
-            entries=len(self._entries),
-            bytes=int(self._entries.currsize),
-            max_bytes=self._max_bytes,
-        )
-
-    async def _load(self, key: str, loader: Loader, ttl: float | None, flight: Flight) -> bytes:
-        self._load_count += 1
-        LOADS.inc(self.engine)
-        began = self._clock()
-        try:
-            value = await loader()
-            entry = new_entry(key, value, began + self._seconds(ttl))
-        except Exception:
-            self._load_failures += 1
-            raise
-        if self._flights.current(key, flight):
-            self._keep(key, entry)
+        while (value := self.get_nowait(key)) is None:
+            load = self._loads.get(key)
+            if load is None:
+                return await self._lead(key, loader, self._ttl if ttl is None else ttl)
+            fresh = self._clock() < load.until
+            await load.done.wait()
+            if fresh and load.failure is not None:
+                raise load.failure
+            if fresh and load.value is not None:
+                return load.value
         return value
 
-    def _replace(self, key: str, value: bytes, ttl: float | None) -> None:
-        """Raises what :meth:`set` does."""
-        entry = new_entry(key, value, self._clock() + self._seconds(ttl))
-        self.forget(key)
-        if not self._keep(key, entry):
+    def watch(self, listener: Listener) -> None:
+        """Call *listener* for each key that is deleted, here or on another node."""
+        self._listeners.append(listener)
+
+    def forget(self, key: str | None) -> bool:
+        """Drop *key*, or with None every key, from this process's memory. Returns whether it was there."""
+        for listener in self._listeners:
+            listener(key)
+        if key is not None:
+            self._loads.pop(key, None)
+            return self._entries.pop(key, None) is not None
+        self._loads.clear()
+        # Not entries.clear(): some releases drop one entry after the other as if evicted.
+        old, self._entries = self._entries, _Entries(self._max_bytes, self._clock)
+        self._entries.evictions = old.evictions
+        BYTES.set(0, ENGINE)
+        return bool(old)
+
+    def statistics(self) -> dict[str, float]:
+        self._entries.expire()
+        hits, misses = self._counts["hits"], self._counts["misses"]
+        return {
+            "hit_rate": round(hits / max(1, hits + misses), 4),
+            **self._counts,
+            "evictions": self._entries.evictions,
+            "entries": len(self._entries),
+            "bytes": int(self._entries.currsize),
+            "max_bytes": self._max_bytes,
+        }
+
+    async def _lead(self, key: str, loader: Loader, ttl: float) -> bytes:
+        _require(isinstance(key, str) and ttl > 0)
+        load = self._loads[key] = Load(self._clock() + self._longest)
+        try:
+            load.value = await self._load(key, loader, min(ttl, self._longest), load)
+            return load.value
+        except Exception as error:
+            self._counts["load_failures"] += 1
+            load.failure = error
+            raise
+        finally:
+            if self._loads.get(key) is load:
+                del self._loads[key]
+            load.done.set()
+
+    async def _load(self, key: str, loader: Loader, ttl: float, load: Load) -> bytes:
+        self._counts["loads"] += 1
+        LOADS.inc(self.engine)
+        until = self._clock() + ttl
+        value = await loader()
+        _require(isinstance(value, bytes))
+        if self._loads.get(key) is load and not self._keep(key, value, until):
             raise CacheLimitError(
                 "a value is too large for the cache",
-                why=f"with its key it takes {entry[2]} bytes, the whole cache has {self._max_bytes}",
-                remedy="do without caching it, or raise the limit",
+                why=f"with its key it takes more than the cache's {self._max_bytes} bytes",
+                remedy="raise the limit",
                 key="cache.max_bytes",
             )
-        self._sets += 1
+        return value
 
-    def _keep(self, key: str, entry: Entry) -> bool:
-        """Whether there was room for it."""
-        if entry[2] > self._max_bytes:
-            self._entries.pop(key, None)
-            self._oversize += 1
+    def _keep(self, key: str, value: bytes, until: float) -> bool:
+        """Returns whether the value fits into the cache."""
+        # Characters may take up to four bytes each in memory.
+        size = len(value) + (len(key) if key.isascii() else sys.getsizeof(key)) + ENTRY_BYTES
+        if size > self._max_bytes:
+            self._counts["oversize"] += 1
             return False
-        self._entries[key] = entry
+        self._counts["sets"] += 1
+        self._entries[key] = value, until, size
         BYTES.set(self._entries.currsize, ENGINE)
         return True
 
-    def _seconds(self, ttl: float | None) -> float:
-        """Raises CacheInvalidError."""
-        seconds = self._ttl if ttl is None else ttl
-        if not seconds > 0:
-            raise _invalid()
-        return min(seconds, self._longest)
 
-
-def new_entry(key: str, value: bytes, until: float) -> Entry:
-    """Raises CacheInvalidError."""
-    if not isinstance(key, str) or not isinstance(value, bytes):
-        raise _invalid()
-    # Characters may take up to four bytes each in memory.
-    width = len(key) if key.isascii() else sys.getsizeof(key)
-    return value, until, len(value) + width + ENTRY_BYTES
-
-
-def _invalid() -> CacheInvalidError:
-    return CacheInvalidError(
-        "the cache refused an entry",
-        why="keys are text, values are bytes, and times to live are positive",
-        remedy="this is a defect in NovaCron; report it with this message",
-    )
+def _require(valid: bool) -> None:
+    if not valid:
+        raise CacheInvalidError(
+            "the cache refused an entry",
+            why="keys are text, values are bytes, and times to live are positive",
+            remedy="this is a defect in NovaCron; report it with this message",
+        )

@@ -1,31 +1,37 @@
-"""A client for what the cache asks of Redis, on connections that are made when they are needed.
+"""A small Redis client: a pool of connections, pipelined commands, TLS and login.
 
-What is sent and answered is RESP2, https://redis.io/docs/latest/develop/reference/protocol-spec/. coredis, which
-runs on Trio as well, left the streams of failed connections open, and a call that was given up could cost its pool
-a connection for good.
+It speaks RESP2 without array replies, https://redis.io/docs/latest/develop/reference/protocol-spec/.
+coredis, which runs on Trio as well, left the streams of failed connections open, and a cancelled call could
+cost its pool a connection for good.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
 import trio
 
-from novacron.cache.redis_errors import KEY, Refusal, failed
-from novacron.cache.store import (
+from novacron.address import partition_address
+from novacron.cache.errors import (
     CacheAwayError,
+    CacheDeniedError,
     CacheFrozenError,
     CacheFullError,
+    CacheIdentityError,
     CacheProtocolError,
     CacheRefusedError,
     CacheUnavailableError,
 )
+from novacron.cache.redis_errors import KEY, Refusal, failed
+from novacron.config.schema import RedisSettings
+from novacron.errors import SecurityError
 from novacron.observe import Counter
-from novacron.record import Record
+from novacron.security.keys.references import read_secret
 
 BEAT: Final = 1.0
 """Seconds between two looks at whether the server takes values."""
@@ -42,31 +48,17 @@ DOUBTS = Counter(
     "novacron_cache_doubts_total", "Times Redis was lost, and the node went on in memory alone."
 )
 
-_CONNECTING: Final = f"{KEY}.connect_timeout"
-_KINDS: Final = b"+-:$*"
-"""What an answer can begin with."""
+_KINDS: Final = b"+-:$"
+"""The first bytes that a reply can have."""
 _LONGEST_LINE: Final = 64 * 1024
 _LONGEST: Final = 512 * 1024**2
-"""Bytes of a value, and items of a list: Redis has no longer ones."""
-_DEEPEST: Final = 8
-"""Lists in lists."""
+"""Bytes of a value: Redis has no longer ones."""
 
 _log = logging.getLogger("novacron.cache")
 
 Word = str | bytes | int
 Words = tuple[Word, ...]
 T = TypeVar("T")
-
-
-class Target(Record):
-    """Where the server is, and how it is talked to."""
-
-    host: str
-    port: int
-    user: str | None = None
-    password: str | None = None
-    context: ssl.SSLContext | None = None
-    """None: in the clear."""
 
 
 class _Connection:
@@ -77,8 +69,8 @@ class _Connection:
     async def send(self, commands: Sequence[Words]) -> None:
         await self.stream.send_all(b"".join(map(pack, commands)))
 
-    async def answer(self, depth: int = 0) -> Any:
-        """The next one; a :class:`Refusal` is one as well. Raises ValueError: it is none of a Redis."""
+    async def answer(self) -> Any:
+        """The next reply; an error reply is returned as a :class:`Refusal`. Raises ValueError: not RESP."""
         while (end := self._received.find(b"\r\n")) < 0:
             if bytes(self._received[:1]) not in _KINDS or len(self._received) > _LONGEST_LINE:
                 raise ValueError("no answer of a Redis")
@@ -92,18 +84,16 @@ class _Connection:
         number = int(rest)
         if kind == b":":
             return number
-        if kind not in b"$*" or number > _LONGEST or depth > _DEEPEST:
+        if kind != b"$" or number > _LONGEST:
             raise ValueError("no answer of a Redis")
         if number < 0:
             return None
-        if kind == b"*":
-            return [await self.answer(depth + 1) for _ in range(number)]
         while len(self._received) < number + 2:
             await self._receive()
         return self._take(number)
 
     def _take(self, length: int) -> bytes:
-        """That much, without the end of the line behind it."""
+        """Remove *length* bytes and the line end behind them from the buffer."""
         taken = bytes(self._received[:length])
         del self._received[: length + 2]
         return taken
@@ -116,50 +106,41 @@ class _Connection:
 
 
 class RedisClient:
-    """What one node asks a Redis while :meth:`run` runs. A server that is away is not asked, so that
-    no caller waits for it.
+    """Connected while :meth:`run` runs. A server that is down gets no calls, so that no caller waits for it.
 
     Args:
-      address: for messages.
-      target: asked for each connection, so that a password that was renewed is used.
-      greeting: commands that every connection begins with.
-      beat: a harmless command, which a server that takes no values refuses.
-      timeout, connect_timeout: seconds a call may take, and making a connection.
+      greeting: further commands that every connection begins with.
     """
 
-    def __init__(
-        self,
-        address: str,
-        target: Callable[[], Awaitable[Target]],
-        *,
-        greeting: Sequence[Words],
-        beat: Words,
-        timeout: float,
-        connect_timeout: float,
-    ) -> None:
-        self._address = address
-        self._target = target
-        self._greeting = greeting
-        self._beat = beat
-        self._timeout = timeout
-        self._connect_timeout = connect_timeout
+    def __init__(self, settings: RedisSettings, greeting: Sequence[Words] = ()) -> None:
+        self._settings = settings
+        self._address = settings.address
+        self._greeting: list[Words] = [
+            (b"SELECT", settings.database),
+            (b"CLIENT", b"SETNAME", b"novacron"),
+            *greeting,
+        ]
         self._give, self._take = trio.open_memory_channel[_Connection](CONNECTIONS)
         self._open = 0
         """Connections, in use or not."""
         self._lost = trio.Event()
         self.running = False
         self.error: CacheUnavailableError | None = None
-        """Why it is not asked, or takes no values."""
+        """Why the server is not used, or takes no values."""
         self.connections = 0
-        """That were made so far."""
+        """Connections made so far."""
 
     @property
     def usable(self) -> bool:
-        """Whether it is asked: one that takes no values may still have some."""
+        """Whether calls go to the server. A server that takes no values may still have some."""
         return self.running and isinstance(self.error, CacheFullError | CacheFrozenError | None)
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(
+        self, beat: Words, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         """Connect, and stay connected until cancelled.
+
+        *beat* is a harmless write, sent each second to learn whether the server takes values.
 
         Raises:
           CacheUnavailableError: it cannot be used now; the class tells why.
@@ -167,14 +148,14 @@ class RedisClient:
         self.running, self.error = True, None
         try:
             try:
-                await self._in_time(self._connect, self._connect_timeout, _CONNECTING)
+                await self._in_time(self._connect, "connect_timeout")
             except CacheUnavailableError as error:
                 self.error = error
                 raise
             task_status.started()
             while True:
                 try:
-                    await self._look()
+                    await self._heartbeat(beat)
                 except CacheUnavailableError as error:
                     await self._failed(error)
                 await trio.sleep(PAUSE)
@@ -185,24 +166,21 @@ class RedisClient:
             await self._close_idle()
 
     async def ask(self, *commands: Words) -> list[Any] | None:
-        """The answers to *commands*, which are sent at once; None: it cannot say."""
+        """The replies to *commands*, which are pipelined; None if the server is down or refuses one."""
         if not self.usable:
             return None
         try:
-            return await self._in_time(
-                lambda: self._exchange(commands), self._timeout, f"{KEY}.timeout"
-            )
+            return await self._in_time(lambda: self._exchange(commands), "timeout")
         except CacheUnavailableError as error:
             await self._failed(error)
             return None
 
-    async def _look(self) -> None:
-        """Raises CacheUnavailableError: it is away, or takes no values."""
+    async def _heartbeat(self, beat: Words) -> None:
+        """Refill the pool and send *beat*. Raises CacheUnavailableError."""
         self._lost = trio.Event()
-        within = self._connect_timeout
         while self._open < CONNECTIONS:
-            await self._in_time(self._connect, within, _CONNECTING)
-        await self._in_time(lambda: self._exchange([self._beat]), within, _CONNECTING)
+            await self._in_time(self._connect, "connect_timeout")
+        await self._in_time(lambda: self._exchange([beat]), "connect_timeout")
         if not self.usable:
             _log.info("The cache is back on Redis at %s", self._address)
         self.error = None
@@ -217,8 +195,9 @@ class RedisClient:
             _log.warning("The cache goes on in memory: %s", error)
             await self._close_idle()
 
-    async def _in_time(self, work: Callable[[], Awaitable[T]], within: float, setting: str) -> T:
-        """Raises CacheUnavailableError."""
+    async def _in_time(self, work: Callable[[], Awaitable[T]], setting: str) -> T:
+        """Run *work* within the timeout named *setting*. Raises CacheUnavailableError."""
+        within: float = getattr(self._settings, setting)
         try:
             with trio.move_on_after(within):
                 return await work()
@@ -228,7 +207,7 @@ class RedisClient:
             f"cannot use Redis at {self._address}",
             why=f"it did not answer within {within:g} s",
             remedy="see whether it runs, expects TLS as set here, and what holds it up (SLOWLOG)",
-            key=setting,
+            key=f"{KEY}.{setting}",
         )
 
     async def _exchange(self, commands: Sequence[Words]) -> list[Any]:
@@ -239,7 +218,7 @@ class RedisClient:
             answers = [await connection.answer() for _ in commands]
             whole = self.running
         finally:
-            # With an answer still to come it is of no use to the next one.
+            # A connection with an unread reply is of no use to the next call.
             if whole:
                 self._give.send_nowait(connection)
             else:
@@ -250,17 +229,20 @@ class RedisClient:
         return answers
 
     async def _connect(self) -> None:
-        target = await self._target()
-        stream: trio.abc.Stream = await trio.open_tcp_stream(target.host, target.port)
+        password, context = await trio.to_thread.run_sync(
+            read_credentials, self._settings, abandon_on_cancel=True
+        )
+        host, port = partition_address(self._address)
+        stream: trio.abc.Stream = await trio.open_tcp_stream(host, int(port or 0))
         try:
-            if target.context is not None:
+            if context is not None:
                 stream = trio.SSLStream(
-                    stream, target.context, server_hostname=target.host, https_compatible=True
+                    stream, context, server_hostname=host, https_compatible=True
                 )
             connection = _Connection(stream)
             login: list[Words] = []
-            if target.user is not None or target.password is not None:
-                login = [(b"AUTH", target.user or "default", target.password or "")]
+            if self._settings.user is not None or password is not None:
+                login = [(b"AUTH", self._settings.user or "default", password or "")]
             await connection.send([*login, (b"INFO", b"server", b"replication"), *self._greeting])
             for number in range(len(login) + 1 + len(self._greeting)):
                 answer = await connection.answer()
@@ -276,7 +258,7 @@ class RedisClient:
         self._give.send_nowait(connection)
 
     def _check(self, information: Any) -> None:
-        """Raises CacheProtocolError, ValueError, Refusal: by what it says of itself it is of no use."""
+        """Raises CacheProtocolError, ValueError or Refusal unless INFO shows a standalone primary."""
         if not isinstance(information, bytes):
             raise ValueError("no answer of a Redis")
         if b"redis_mode:standalone" not in information:
@@ -303,6 +285,83 @@ class RedisClient:
 
 
 def pack(words: Words) -> bytes:
-    """As an array of strings."""
+    """A command as a RESP array of strings."""
     packed = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(packed) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in packed)
+
+
+def read_credentials(settings: RedisSettings) -> tuple[str | None, ssl.SSLContext | None]:
+    """The password and the TLS context. Read for each connection, so that renewed ones are used. Blocks
+    on the disk.
+
+    Raises:
+      CacheDeniedError: the password cannot be read.
+      CacheIdentityError: a file that TLS needs cannot be used.
+    """
+    password = None
+    if settings.password is not None:
+        try:
+            password = _secret(settings.password, "password", CacheDeniedError).strip().decode()
+        except UnicodeDecodeError as error:
+            raise CacheDeniedError(
+                "cannot use the password for Redis",
+                why="it is not UTF-8",
+                remedy="give the user another one, here and in its ACL",
+                key=f"{KEY}.password",
+            ) from error
+    return password, None if settings.tls == "off" else _context(settings)
+
+
+def _secret(reference: str, key: str, failure: type[CacheUnavailableError]) -> bytes:
+    try:
+        return read_secret(reference, key=f"{KEY}.{key}")
+    except SecurityError as error:
+        raise failure(error.what, why=error.why, remedy=error.remedy, key=error.key) from error
+
+
+def _context(settings: RedisSettings) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if settings.ca_certificate is None:
+        context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+    else:
+        try:
+            context.load_verify_locations(settings.ca_certificate)
+        except (ssl.SSLError, OSError) as error:
+            raise _unusable(settings.ca_certificate, error, "ca_certificate") from error
+    if settings.certificate is not None:
+        _load_client_certificate(context, settings.certificate, settings.private_key)
+    return context
+
+
+def _load_client_certificate(
+    context: ssl.SSLContext, certificate: str, reference: str | None
+) -> None:
+    if reference is None:
+        raise CacheIdentityError(
+            f"cannot use the certificate {certificate}",
+            why="its private key is not set",
+            remedy="set the key as well, or neither",
+            key=f"{KEY}.private_key",
+        )
+    key = _secret(reference, "private_key", CacheIdentityError)
+    # OpenSSL takes keys from files alone. This one has no name and never touches a disk.
+    descriptor = os.memfd_create("novacron-redis-key", os.MFD_CLOEXEC)
+    try:
+        os.write(descriptor, key)
+        # Without a password OpenSSL would ask for one on the terminal, and wait.
+        context.load_cert_chain(certificate, f"/proc/self/fd/{descriptor}", password="")
+    except (ssl.SSLError, OSError) as error:
+        raise _unusable(certificate, error, "certificate") from error
+    finally:
+        os.close(descriptor)
+
+
+def _unusable(path: str, error: OSError, key: str) -> CacheIdentityError:
+    why = getattr(error, "reason", None) or error.strerror or type(error).__name__
+    return CacheIdentityError(
+        f"cannot use the certificate {path}",
+        why=str(why).replace("_", " ").lower(),
+        remedy="correct the path, or put a PEM file there that belongs to its key",
+        key=f"{KEY}.{key}",
+    )

@@ -1,4 +1,4 @@
-"""What goes wrong with Redis, in words that say what to do about it."""
+"""Translates failed connections and error replies of Redis into errors with a remedy."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 import ssl
 from typing import Final
 
-from novacron.cache.store import (
+from novacron.cache.errors import (
     CacheAwayError,
     CacheDeniedError,
     CacheFrozenError,
@@ -24,7 +24,7 @@ KEY = "cache.redis"
 RIGHTS: Final = (
     "+get +set +pttl +unlink +scan +evalsha +script|load +publish +info +select +client|setname"
 )
-"""What the node's user has to be allowed, on the keys and channels of the prefix."""
+"""The ACL rights of the node's user, on the keys and channels of the prefix."""
 
 
 class Refusal(Exception):
@@ -32,7 +32,7 @@ class Refusal(Exception):
 
 
 def failed(error: BaseException, address: str) -> CacheUnavailableError:
-    """What *error* of a connection to *address* means here. A ValueError is an answer of no Redis."""
+    """The cache error for *error* on a connection to *address*. A ValueError is a malformed reply."""
     what = f"cannot use Redis at {address}"
     why = "the connection was closed"
     for cause in _causes(error):

@@ -11,8 +11,8 @@ import pytest
 import trio
 import trio.testing
 
+from novacron.cache.errors import CacheUnavailableError
 from novacron.cache.memory import MemoryCache
-from novacron.cache.store import CacheUnavailableError
 from novacron.cluster.token_table import TOKEN_LIMIT, ClusterTokensUnavailableError
 from novacron.cluster.tokens import (
     LOOKUP_BURST,
@@ -31,6 +31,7 @@ from tests.api.cluster import (
     shared_cluster,
     table_of_tokens,
 )
+from tests.cache.values import put
 from tests.servers import Cluster as Servers
 from tests.servers import postgresql_cluster
 
@@ -135,16 +136,16 @@ async def test_without_a_shared_cache_it_reaches_the_others_within_the_bound(
 async def test_whoever_writes_to_the_cache_makes_no_token_and_keeps_none_past_the_bound(
     cluster: Cluster,
 ) -> None:
-    await cluster.cache.set("api-token:0123456789abcdef", b"\0" * 32)
+    await put(cluster.cache, "api-token:0123456789abcdef", b"\0" * 32)
     assert await cluster.first.authenticate("ncc_0123456789abcdef_x", HERE) is None
     id, secret = await cluster.token()
     assert await cluster.second.authenticate(secret, HERE) is not None
     old = await cluster.cache.get(f"api-token:{id}")
     assert old is not None
     await cluster.first.revoke(id)
-    await cluster.cache.set(f"api-token:{id}", old)
+    await put(cluster.cache, f"api-token:{id}", old)
     cluster.clock.time += BOUND
-    await cluster.cache.set(f"api-token:{id}", old)
+    await put(cluster.cache, f"api-token:{id}", old)
     assert await cluster.second.authenticate(secret, HERE) is None
 
 
@@ -258,7 +259,7 @@ async def test_an_id_that_is_nobodys_is_not_asked_for_again_and_fills_no_cache(
     for _ in range(1000):
         assert await cluster.first.authenticate("ncc_0123456789abcdef_y", HERE) is None
     assert cluster.database.asked == asked
-    assert cluster.cache.statistics().entries == 0
+    assert cluster.cache.statistics()["entries"] == 0
     for number in range(UNKNOWN_LIMIT + 10):
         cluster.first._note_unknown(str(number))
     assert len(cluster.first._unknown) == UNKNOWN_LIMIT

@@ -11,7 +11,6 @@ import trio
 
 from bench.servers.redis import RedisServer
 from novacron.cache.redis import RedisCache, now
-from novacron.cache.redis_client import Target
 from novacron.config.schema import CacheSettings
 
 _prefixes = count(1)
@@ -46,9 +45,10 @@ class Node:
     ) -> None:
         self.lifetimes = Clock()
         self.others: list[Node] = []
-        self.target = Target("127.0.0.1", port)
+        self.prefix = prefix
         redis = {
             "address": f"127.0.0.1:{port}",
+            "tls": "off",
             "max_staleness": 60,
             "timeout": 20,
             "connect_timeout": 20,
@@ -56,26 +56,18 @@ class Node:
         }
         self.cache = RedisCache(
             CacheSettings.model_validate({"max_bytes": max_bytes, "ttl": ttl, "redis": redis}),
-            prefix,
-            self._target,
             clock=self.lifetimes,
             tell=self._tell,
         )
         self.client = self.cache.client
 
-    async def _target(self) -> Target:
-        return self.target
-
     def _tell(self, key: str | None) -> None:
         for other in self.others:
-            if key is None:
-                other.cache.forget_all()
-            else:
-                other.cache.forget(key)
+            other.cache.forget(key)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Connect; the node lives in *nursery*."""
-        await nursery.start(_run, self)
+        await nursery.start(self.cache.run, self.prefix)
 
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[RedisCache]:
@@ -87,10 +79,6 @@ class Node:
     async def wait_usable(self, usable: bool = True) -> None:
         while self.client.usable is not usable:
             await trio.sleep(0.005)
-
-
-async def _run(node: Node, task_status: trio.TaskStatus[None]) -> None:
-    await node.client.run(task_status=task_status)
 
 
 def introduce(*nodes: Node) -> None:

@@ -23,31 +23,23 @@ from tests.cache.redis_nodes import Node, new_prefix
 BOUND = 0.4
 KEYS = [f"key {number}" for number in range(4)]
 
-SET: dict[bytes, float] = {}
-"""When values were set that no loader made."""
-
 
 class Reader:
     def __init__(self, node: Node, seed: int) -> None:
         self.cache = node.cache
         self.random = random.Random(seed)
         self.reads = 0
-        self.seed = seed
 
     def check(self, value: bytes | None, asked: float, how: str) -> None:
         if value is not None:
             self.reads += 1
-            age = asked - (float(value) if value[:1] != b"s" else SET.get(value, asked))
+            age = asked - float(value)
             assert age <= BOUND, f"{how}: what was made {age:.3f} s ago"
 
     async def step(self) -> None:
         key, asked = self.random.choice(KEYS), now()
         match self.random.randrange(12):
-            case 0:
-                value = b"set %d %f" % (self.seed, asked)
-                await self.cache.set(key, value)
-                SET[value] = now()
-            case 1:
+            case 0 | 1:
                 await self.cache.delete(key)
             case 2 | 3 | 4 | 5:
                 self.check(await self.cache.get(key), asked, "get")

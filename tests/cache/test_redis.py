@@ -12,8 +12,9 @@ import trio
 
 from bench.servers.redis import RedisServer
 from novacron.cache import redis
-from novacron.cache.store import CacheFrozenError, CacheFullError
+from novacron.cache.errors import CacheFrozenError, CacheFullError
 from tests.cache.redis_nodes import Node, age_server, deadline, introduce, new_prefix
+from tests.cache.values import put
 
 
 class Cluster:
@@ -92,17 +93,16 @@ def asked(nursery: trio.Nursery, node: Node, loader: Callable[[], Any]) -> list[
 async def test_a_change_is_seen_by_all_that_hear_of_it(cluster: Cluster) -> None:
     one, other = await cluster.node(), await cluster.node()
     for change, now in (
-        (lambda: one.cache.set("key", b"2"), b"2"),
+        (lambda: put(one.cache, "key", b"2"), b"2"),
         (lambda: other.cache.delete("key"), None),
-        (lambda: one.cache.clear(), None),
     ):
-        await one.cache.set("key", b"1")
+        await put(one.cache, "key", b"1")
         for node in (one, other):
             assert await node.cache.get("key") == b"1"
             assert node.cache.get_nowait("key") == b"1"
         await change()
         for node in (one, other):
-            assert node.cache.get_nowait("key") is None
+            assert node.cache.get_nowait("key") == (now if node is one else None)
             assert await node.cache.get("key") == now
 
 
@@ -136,12 +136,12 @@ async def test_what_was_loaded_before_a_delete_is_not_put_back_anywhere(cluster:
 
 async def test_what_is_read_while_it_changes_is_not_kept_in_memory(cluster: Cluster) -> None:
     one, other = await cluster.node(), await cluster.node()
-    await one.cache.set("key", b"1")
+    await put(other.cache, "key", b"1")
     ask = one.client.ask
 
     async def late(*commands: Any) -> list[Any] | None:
         found = await ask(*commands)
-        await other.cache.set("key", b"2")
+        await put(other.cache, "key", b"2")
         return found
 
     one.client.ask = late  # type: ignore[method-assign]
@@ -156,20 +156,25 @@ async def test_a_value_that_a_held_up_server_takes_late_does_not_replace_a_newer
 ) -> None:
     cluster = own_cluster()
     slow, quick = await cluster.node(timeout=0.2, max_staleness=0.4), await cluster.node()
+
+    async def load() -> bytes:
+        cluster.server.pause()
+        return b"from the time before"
+
     for _ in range(5):
         await slow.wait_usable()
-        cluster.server.pause()
-        await slow.cache.set("key", b"from the time before")
+        await slow.cache.delete("key")
+        await slow.cache.get_or_load("key", load)
         cluster.server.resume()
-        await quick.cache.set("key", b"new")
+        await put(quick.cache, "key", b"new")
         await trio.sleep(0.05)
-        assert await quick.cache.get("key") in (b"new", None)
+        assert cluster.server.command("GET", cluster.name("key")) == b"=new"
 
 
 async def test_nodes_of_the_release_before_hear_of_a_change(cluster: Cluster) -> None:
     """They keep values under other names, and have the server or a message tell them."""
     node, server = await cluster.node(), cluster.server
-    for change in (lambda: node.cache.delete("key"), lambda: node.cache.set("key", b"1")):
+    for change in (lambda: node.cache.delete("key"), lambda: put(node.cache, "key", b"1")):
         for kind in "vl":
             server.command("SET", f"{cluster.prefix}{kind}:key", "old")
         with socket.create_connection(("127.0.0.1", server.port), timeout=20) as listener:
@@ -179,21 +184,6 @@ async def test_nodes_of_the_release_before_hear_of_a_change(cluster: Cluster) ->
             while b"vkey" not in heard:
                 heard += listener.recv(4096)
         assert server.command("EXISTS", f"{cluster.prefix}v:key", f"{cluster.prefix}l:key") == 0
-
-
-async def test_clearing_leaves_what_is_not_the_clusters(cluster: Cluster) -> None:
-    node = await cluster.node()
-    # The first differs in what a pattern would take for a wildcard.
-    others = [cluster.name("key").replace("*", "x"), "elsewhere:2:key"]
-    for name in others:
-        cluster.server.command("SET", name, "1")
-    for number in range(2500):
-        cluster.server.command("SET", cluster.name(str(number)), "=1", "PX", 50_000)
-    assert await node.cache.get("1") == b"1"
-    await node.cache.clear()
-    assert cluster.server.command("EXISTS", *others) == len(others)
-    assert await node.cache.get("1") is None
-    assert await node.cache.get("2499") is None
 
 
 @pytest.mark.parametrize(
@@ -210,7 +200,7 @@ async def test_what_no_node_has_put_there_like_this_is_a_miss_and_is_replaced(
     assert await one.cache.get("key") is None
     assert await one.cache.get_or_load("key", answer) == b"loaded"
     assert one.client.error is None
-    await one.cache.set("key", b"1")
+    await put(one.cache, "key", b"1")
     assert await other.cache.get("key") == b"1"
 
 
@@ -227,7 +217,7 @@ async def test_one_node_loads_for_all(cluster: Cluster) -> None:
         loader.go.set()
     assert got == [[b"loaded"]] * 3
     assert loader.runs == 1
-    assert sum(node.cache.statistics().loads for node in nodes) == 1
+    assert sum(node.cache.statistics()["loads"] for node in nodes) == 1
 
 
 @pytest.mark.parametrize("how", ["fails", "is cancelled"])
@@ -295,7 +285,7 @@ async def test_a_busy_server_is_away_and_the_bound_holds(
 ) -> None:
     cluster = own_cluster("busy-reply-threshold 1")
     one, other = [await cluster.node(max_staleness=1) for _ in range(2)]
-    await one.cache.set("key", b"old")
+    await put(one.cache, "key", b"old")
     assert await other.cache.get("key") == b"old"
     with socket.create_connection(("127.0.0.1", cluster.server.port)) as script:
         script.sendall(b"EVAL 'while true do end' 0\r\n")
@@ -305,7 +295,7 @@ async def test_a_busy_server_is_away_and_the_bound_holds(
         assert await other.cache.get_or_load("key", answer) == b"loaded"
         cluster.server.command("SCRIPT", "KILL")
     await one.wait_usable()
-    await one.cache.set("key", b"new")
+    await put(one.cache, "key", b"new")
     await other.wait_usable()
     assert await other.cache.get("key") == b"new"
 
@@ -326,9 +316,9 @@ async def test_a_server_that_takes_no_values_serves_those_it_has(
 ) -> None:
     cluster = own_cluster("maxmemory-policy noeviction")
     node, other = await cluster.node(), await cluster.node()
-    await node.cache.set("kept", b"1")
+    await put(node.cache, "kept", b"1")
     cluster.server.command("CONFIG", "SET", setting, broken)
-    await node.cache.set("key", b"2")
+    await put(node.cache, "key", b"2")
     assert isinstance(node.client.error, error)
     assert await node.cache.get("key") == b"2", "from memory"
     assert await other.cache.get("kept") == b"1"
@@ -336,7 +326,7 @@ async def test_a_server_that_takes_no_values_serves_those_it_has(
     cluster.server.command("CONFIG", "SET", setting, whole)
     while node.client.error is not None:
         await trio.sleep(0.01)
-    await node.cache.set("key", b"3")
+    await put(node.cache, "key", b"3")
     assert await other.cache.get("key") == b"3"
 
 
@@ -344,6 +334,6 @@ async def test_who_is_cancelled_leaves_nothing_that_others_wait_for(cluster: Clu
     node = await cluster.node()
     with trio.CancelScope() as scope:
         scope.cancel()
-        await node.cache.set("key", b"1")
+        await put(node.cache, "key", b"1")
     assert scope.cancelled_caught
     assert await node.cache.get_or_load("key", answer) in (b"1", b"loaded")

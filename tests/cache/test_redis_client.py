@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import socket
-import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from functools import partial
 from typing import Any, cast
 
 import pytest
@@ -17,10 +15,7 @@ from bench.proxy import Proxy
 from bench.servers.redis import RedisServer
 from bench.servers.tls import NAMES
 from novacron.cache import redis_client
-from novacron.cache.redis_access import read_target
-from novacron.cache.redis_client import RedisClient, Target
-from novacron.cache.redis_errors import RIGHTS, Refusal
-from novacron.cache.store import (
+from novacron.cache.errors import (
     CacheAwayError,
     CacheDeniedError,
     CacheIdentityError,
@@ -28,42 +23,41 @@ from novacron.cache.store import (
     CacheReadOnlyError,
     CacheUnavailableError,
 )
+from novacron.cache.redis_client import RedisClient, read_credentials
+from novacron.cache.redis_errors import RIGHTS, Refusal
 from novacron.config.schema import RedisSettings
 from tests.cache.redis_nodes import Node
+from tests.cache.values import put
 
 BEAT = (b"SET", b"nc:beat", b"", b"PX", 1)
 
 
-def client(target: Target, *, within: float = 20.0) -> RedisClient:
-    async def current() -> Target:
-        return target
-
-    return RedisClient(
-        f"{target.host}:{target.port}",
-        current,
-        greeting=[(b"CLIENT", b"SETNAME", b"novacron")],
-        beat=BEAT,
-        timeout=within,
-        connect_timeout=within,
-    )
+def at(port: int, **more: Any) -> RedisSettings:
+    return RedisSettings(**{"address": f"127.0.0.1:{port}", "tls": "off", **more})
 
 
-async def failure(target: Target, *, within: float = 20.0) -> CacheUnavailableError:
+def client(target: RedisSettings, *, within: float = 20.0) -> RedisClient:
+    return RedisClient(target.model_copy(update={"timeout": within, "connect_timeout": within}))
+
+
+@pytest.fixture(autouse=True)
+def passwords(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RIGHT", "secret")
+    monkeypatch.setenv("WRONG", "wrong")
+
+
+async def failure(target: RedisSettings, *, within: float = 20.0) -> CacheUnavailableError:
     """What connecting raises."""
     with trio.fail_after(120), pytest.raises(CacheUnavailableError) as caught:
-        await client(target, within=within).run()
+        await client(target, within=within).run(BEAT)
     return caught.value
 
 
-async def works(target: Target) -> None:
+async def works(target: RedisSettings) -> None:
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(_run, client(target)))
+            await nursery.start(client(target).run, BEAT)
             nursery.cancel_scope.cancel()
-
-
-async def _run(client: RedisClient, task_status: trio.TaskStatus[None]) -> None:
-    await client.run(task_status=task_status)
 
 
 @contextmanager
@@ -97,9 +91,9 @@ async def answers(data: bytes, size: int) -> list[Any]:
 
 @pytest.mark.parametrize("size", [1, 2, 7, 1000])
 async def test_answers_are_read_however_they_are_cut(size: int) -> None:
-    data = b"+OK\r\n:-1\r\n$-1\r\n$4\r\n\r\n\r\n\r\n$0\r\n\r\n*3\r\n$1\r\na\r\n*1\r\n:7\r\n$-1\r\n*0\r\n-ERR no\r\n"
+    data = b"+OK\r\n:-1\r\n$-1\r\n$4\r\n\r\n\r\n\r\n$0\r\n\r\n-ERR no\r\n"
     *found, last = await answers(data, size)
-    assert found == [b"OK", -1, None, b"\r\n\r\n", b"", [b"a", [7], None], []]
+    assert found == [b"OK", -1, None, b"\r\n\r\n", b""]
     assert isinstance(last, Refusal)
     assert str(last) == "ERR no"
 
@@ -127,34 +121,40 @@ async def test_a_user_with_the_rights_that_are_named_is_enough() -> None:
     users = {"node": ("secret", f"~nc:* &nc:* {RIGHTS}")}
     with trio.fail_after(120), RedisServer(tls=True, users=users) as server:
         assert server.tls is not None
-        context = ssl.create_default_context(cafile=str(server.tls.ca_certificate))
-        node = Node("nc:", server.port, database=3)
-        node.target = Target("localhost", server.port, "node", "secret", context)
+        node = Node(
+            "nc:",
+            server.port,
+            database=3,
+            user="node",
+            password="env:RIGHT",
+            tls="verify-full",
+            ca_certificate=str(server.tls.ca_certificate),
+        )
 
         async def load() -> bytes:
             return b"loaded"
 
         async with node.connected() as cache:
-            await cache.set("key", b"value")
+            await put(cache, "key", b"value")
             assert await cache.get("key") == b"value"
             assert await cache.get_or_load("other", load) == b"loaded"
             assert await cache.delete("key")
-            await cache.clear()
+            assert await cache.delete("other")
             assert await cache.get("other") is None
             assert node.client.error is None
 
 
 async def test_a_server_that_is_not_there() -> None:
-    found = await failure(Target("127.0.0.1", free_port()))
+    found = await failure(at(free_port()))
     assert type(found) is CacheAwayError
     assert found.why == "Connection refused"
     assert found.key == "cache.redis.address"
     with listening() as listener:
-        found = await failure(Target("127.0.0.1", listener.getsockname()[1]), within=0.2)
+        found = await failure(at(listener.getsockname()[1]), within=0.2)
     assert type(found) is CacheAwayError
     assert "0.2 s" in found.why
     assert found.key == "cache.redis.connect_timeout"
-    assert type(await failure(Target("nowhere.invalid", 1))) is CacheAwayError
+    assert type(await failure(at(1, address="nowhere.invalid:1"))) is CacheAwayError
 
 
 async def test_credentials_that_are_refused() -> None:
@@ -162,10 +162,10 @@ async def test_credentials_that_are_refused() -> None:
     with RedisServer(users=users) as server:
         for user, password, word, key in (
             (None, None, "Authentication required", "password"),
-            ("node", "wrong", "invalid username-password pair", "password"),
-            ("node", "secret", "no permissions to run the 'info' command", "user"),
+            ("node", "env:WRONG", "invalid username-password pair", "password"),
+            ("node", "env:RIGHT", "no permissions to run the 'info' command", "user"),
         ):
-            found = await failure(Target("127.0.0.1", server.port, user, password))
+            found = await failure(at(server.port, user=user, password=password))
             assert type(found) is CacheDeniedError, found
             assert word in found.why
             assert "secret" not in str(found)
@@ -175,7 +175,7 @@ async def test_credentials_that_are_refused() -> None:
 
 async def test_a_password_where_none_is_wanted_is_no_obstacle() -> None:
     with RedisServer() as server:
-        await works(Target("127.0.0.1", server.port, None, "secret"))
+        await works(at(server.port, password="env:RIGHT"))
 
 
 async def test_certificates_that_are_not_accepted() -> None:
@@ -185,11 +185,11 @@ async def test_certificates_that_are_not_accepted() -> None:
         settings = RedisSettings(
             address=server.address, ca_certificate=str(server.tls.ca_certificate)
         )
-        await works(read_target(settings))
+        await works(settings)
         unknown = RedisSettings(
             address=server.address, ca_certificate=str(other.tls.ca_certificate)
         )
-        found = await failure(read_target(unknown))
+        found = await failure(unknown)
         assert type(found) is CacheIdentityError
         assert "self-signed certificate" in found.why
         assert found.key == "cache.redis.ca_certificate"
@@ -199,7 +199,7 @@ async def test_certificates_that_are_not_accepted() -> None:
         ):
             server.tls.issue("server", names=names, days=days)
             server.restart()
-            found = await failure(read_target(settings))
+            found = await failure(settings)
             assert type(found) is CacheIdentityError
             assert word in found.why
             assert found.key == f"cache.redis.{key}"
@@ -212,7 +212,7 @@ async def test_a_client_certificate_goes_along() -> None:
         settings = RedisSettings(
             address=server.address, ca_certificate=str(server.tls.ca_certificate)
         )
-        assert isinstance(await failure(read_target(settings)), CacheUnavailableError)
+        assert isinstance(await failure(settings), CacheUnavailableError)
         certificate, key = server.tls.issue("client", names=["node"])
         own = RedisSettings(
             **{
@@ -221,7 +221,7 @@ async def test_a_client_certificate_goes_along() -> None:
                 "private_key": f"file:{key}",
             }
         )
-        await works(read_target(own))
+        await works(own)
         for change, word in (
             ({"private_key": None}, "not set"),
             ({"private_key": "file:/nowhere"}, "no such file"),
@@ -229,31 +229,29 @@ async def test_a_client_certificate_goes_along() -> None:
             ({"ca_certificate": "/nowhere"}, "no such file"),
         ):
             with pytest.raises(CacheIdentityError) as caught:
-                read_target(RedisSettings(**{**own.model_dump(), **change}))
+                read_credentials(RedisSettings(**{**own.model_dump(), **change}))
             assert word in caught.value.why
 
 
 def test_a_password_that_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(CacheDeniedError) as caught:
-        read_target(RedisSettings(password="env:NOVACRON_TEST_NOWHERE", tls="off"))
+        read_credentials(RedisSettings(password="env:NOVACRON_TEST_NOWHERE", tls="off"))
     assert caught.value.key == "cache.redis.password"
     monkeypatch.setenv("NOVACRON_TEST_PASSWORD", "secret\n")
-    found = read_target(
-        RedisSettings(address="[::1]:7", password="env:NOVACRON_TEST_PASSWORD", tls="off")
-    )
-    assert (found.host, found.port, found.password) == ("::1", 7, "secret")
+    found = read_credentials(RedisSettings(password="env:NOVACRON_TEST_PASSWORD", tls="off"))
+    assert found == ("secret", None)
     monkeypatch.setenv("NOVACRON_TEST_PASSWORD", "secret\udcff")
     with pytest.raises(CacheDeniedError, match="not UTF-8"):
-        read_target(RedisSettings(password="env:NOVACRON_TEST_PASSWORD", tls="off"))
+        read_credentials(RedisSettings(password="env:NOVACRON_TEST_PASSWORD", tls="off"))
 
 
 async def test_one_side_speaks_tls_and_the_other_does_not() -> None:
     with RedisServer(tls=True) as server, RedisServer() as plain:
-        found = await failure(Target("127.0.0.1", server.port))
+        found = await failure(at(server.port))
         assert type(found) is CacheAwayError
         assert "TLS" in found.remedy
         # It waits for the end of what it takes for a line.
-        target = Target("127.0.0.1", plain.port, context=ssl.create_default_context())
+        target = at(plain.port, tls="verify-full")
         found = await failure(target, within=0.3)
         assert type(found) is CacheAwayError
         assert "TLS" in found.remedy
@@ -261,12 +259,12 @@ async def test_one_side_speaks_tls_and_the_other_does_not() -> None:
 
 async def test_something_that_is_not_redis() -> None:
     with RedisServer() as server, Proxy(("127.0.0.1", server.port), mode="garbage") as proxy:
-        assert type(await failure(Target("127.0.0.1", proxy.port))) is CacheProtocolError
+        assert type(await failure(at(proxy.port))) is CacheProtocolError
 
 
 async def test_an_old_or_cut_down_redis() -> None:
     with RedisServer(config=['rename-command CLIENT ""']) as server:
-        found = await failure(Target("127.0.0.1", server.port))
+        found = await failure(at(server.port))
     assert type(found) is CacheProtocolError
     assert "CLIENT" in found.why
     assert "SETNAME" not in str(found), "values stand behind the command"
@@ -275,12 +273,12 @@ async def test_an_old_or_cut_down_redis() -> None:
 async def test_a_replica_is_not_used() -> None:
     with RedisServer() as server:
         server.command("REPLICAOF", "127.0.0.1", str(free_port()))
-        assert type(await failure(Target("127.0.0.1", server.port))) is CacheReadOnlyError
+        assert type(await failure(at(server.port))) is CacheReadOnlyError
 
 
 async def test_a_redis_cluster_is_refused_by_name() -> None:
     with RedisServer(config=["cluster-enabled yes", f"cluster-port {free_port()}"]) as server:
-        found = await failure(Target("127.0.0.1", server.port))
+        found = await failure(at(server.port))
     assert type(found) is CacheProtocolError
     assert "Redis Cluster" in found.why
 
@@ -291,14 +289,14 @@ async def test_a_server_with_too_many_clients() -> None:
         with socket.create_connection(("127.0.0.1", server.port), timeout=20) as first:
             first.sendall(b"PING\r\n")
             assert first.recv(16)
-            found = await failure(Target("127.0.0.1", server.port))
+            found = await failure(at(server.port))
     assert type(found) is CacheAwayError
     assert "max number of clients" in found.why
 
 
 async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
     with trio.fail_after(120), RedisServer() as server:
-        node = client(Target("127.0.0.1", server.port))
+        node = client(at(server.port))
 
         async def ask(number: int) -> None:
             with trio.move_on_after(0.001 if number % 3 else 60):
@@ -308,7 +306,7 @@ async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
                 ]
 
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(_run, node))
+            await nursery.start(node.run, BEAT)
             async with trio.open_nursery() as callers:
                 for number in range(300):
                     callers.start_soon(ask, number)
@@ -322,9 +320,9 @@ async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
 
 async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to() -> None:
     with trio.fail_after(120), RedisServer() as server:
-        node = client(Target("127.0.0.1", server.port), within=0.3)
+        node = client(at(server.port), within=0.3)
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(_run, node))
+            await nursery.start(node.run, BEAT)
             server.pause()
             assert await node.ask((b"PING",)) is None
             assert not node.usable

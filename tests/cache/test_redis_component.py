@@ -15,13 +15,14 @@ import trio
 from bench.processes import free_port
 from bench.servers.redis import RedisServer
 from novacron.cache import Cache
-from novacron.cache.store import CacheAwayError, CacheDeniedError, CacheUnavailableError
+from novacron.cache.errors import CacheAwayError, CacheDeniedError
 from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import CacheSettings
 from novacron.network import Network
 from novacron.security import Security
 from tests.cache.networks import LoneNetwork
 from tests.cache.redis_nodes import new_prefix
+from tests.cache.values import put
 
 
 class FakeSecurity:
@@ -54,18 +55,18 @@ async def test_it_serves_from_start_to_stop(redis_server: RedisServer, no_leaks:
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             await cache.initialize(nursery)
-            await cache.set("key", b"value", ttl=60.0)
-            assert await cache.get("key") == b"value"
-            assert cache.get_nowait("key") == b"value"
-            assert await cache.delete("key")
+            await put(cache.store, "key", b"value", ttl=60.0)
+            assert await cache.store.get("key") == b"value"
+            assert cache.store.get_nowait("key") == b"value"
+            assert await cache.store.delete("key")
             assert (await cache.health_check(HealthDepth.DEEP)).state is HealthState.HEALTHY
             figures = cache.statistics()
             assert (figures["engine"], figures["hits"]) == ("redis", 2)
             assert figures["shared"]
             await cache.shutdown()
             nursery.cancel_scope.cancel()
-    with pytest.raises(CacheUnavailableError):
-        await cache.get("key")
+    assert cache.store.get_nowait("key") is None
+    assert cache.statistics() == {}
 
 
 async def test_the_keys_of_clusters_differ_by_their_authority(server: RedisServer) -> None:
@@ -73,7 +74,7 @@ async def test_the_keys_of_clusters_differ_by_their_authority(server: RedisServe
         async with trio.open_nursery() as nursery:
             cache = new_cache(server.address, database=3)
             await cache.initialize(nursery)
-            await cache.set("key", b"value")
+            await put(cache.store, "key", b"value")
             await cache.shutdown()
             nursery.cancel_scope.cancel()
     info = server.command("INFO", "keyspace")
@@ -92,34 +93,34 @@ async def test_a_start_without_redis_fails_at_once_and_the_fallback_serves() -> 
             assert not caught.value.retryable, "no boot waits for it"
             await cache.shutdown()
             await cache.initialize_fallback(nursery)
-            await cache.set("key", b"value")
+            await put(cache.store, "key", b"value")
             with pytest.raises(CacheAwayError):
                 await cache.initialize(nursery)
             await cache.shutdown()
-            assert cache.get_nowait("key") == b"value", "the fallback was not disturbed"
+            assert cache.store.get_nowait("key") == b"value", "the fallback was not disturbed"
             health = await cache.health_check(HealthDepth.DEEP)
             assert health.state is HealthState.DEGRADED
             await cache.shutdown_fallback()
             nursery.cancel_scope.cancel()
-    with pytest.raises(CacheUnavailableError):
-        cache.get_nowait("key")
+    assert cache.store.get_nowait("key") is None
+    assert cache.statistics() == {}
 
 
 async def test_the_fallback_is_restored_with_what_it_had(server: RedisServer) -> None:
     cache = new_cache(server.address, prefix="test:", max_staleness=60)
     heard: list[str | None] = []
-    cache.watch(heard.append)
+    cache.store.watch(heard.append)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as fallback:
                 await cache.initialize_fallback(fallback)
-                await cache.set("key", b"value")
+                await put(cache.store, "key", b"value")
                 await cache.initialize(nursery)
                 await cache.shutdown_fallback()
                 fallback.cancel_scope.cancel()
-            assert await cache.get("key") == b"value"
+            assert await cache.store.get("key") == b"value"
             assert (await cache.health_check(HealthDepth.DEEP)).state is HealthState.HEALTHY
-            await cache.set("key", b"newer")
+            await put(cache.store, "key", b"newer")
             assert server.command("GET", "test:2:key") == b"=newer"
             assert "key" in heard
             await cache.shutdown()
@@ -131,12 +132,12 @@ async def test_losing_redis_degrades_it_and_it_comes_back_by_itself(server: Redi
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             await cache.initialize(nursery)
-            await cache.set("key", b"1")
+            await put(cache.store, "key", b"1")
             server.kill()
             while (await cache.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY:
                 await trio.sleep(0.01)
-            await cache.set("key", b"2")
-            assert await cache.get("key") == b"2"
+            await put(cache.store, "key", b"2")
+            assert await cache.store.get("key") == b"2"
             while not (health := await cache.health_check(HealthDepth.DEEP)).details:
                 await trio.sleep(0.01)
             assert health.state is HealthState.DEGRADED
@@ -146,7 +147,7 @@ async def test_losing_redis_degrades_it_and_it_comes_back_by_itself(server: Redi
             server.start()
             while (await cache.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:
                 await trio.sleep(0.01)
-            await cache.set("key", b"3")
+            await put(cache.store, "key", b"3")
             assert server.command("GET", "test:2:key") == b"=3"
             await cache.shutdown()
             nursery.cancel_scope.cancel()

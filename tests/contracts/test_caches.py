@@ -10,15 +10,14 @@ import trio
 
 from bench.servers.redis import RedisServer
 from novacron.cache.memory import MemoryCache
-from novacron.cache.store import CacheStore
 from tests.cache.redis_nodes import Node, age_server, new_prefix
 from tests.contracts.check_cache import CASES, ROOM, TTL, Case, Pass
 
-Opener = Callable[[RedisServer], AbstractAsyncContextManager[tuple[CacheStore, Pass]]]
+Opener = Callable[[RedisServer], AbstractAsyncContextManager[tuple[MemoryCache, Pass]]]
 
 
 @asynccontextmanager
-async def memory(server: RedisServer) -> AsyncIterator[tuple[CacheStore, Pass]]:
+async def memory(server: RedisServer) -> AsyncIterator[tuple[MemoryCache, Pass]]:
     now = 1000.0
 
     async def later(seconds: float) -> None:
@@ -30,7 +29,7 @@ async def memory(server: RedisServer) -> AsyncIterator[tuple[CacheStore, Pass]]:
 
 
 @asynccontextmanager
-async def redis(server: RedisServer) -> AsyncIterator[tuple[CacheStore, Pass]]:
+async def redis(server: RedisServer) -> AsyncIterator[tuple[MemoryCache, Pass]]:
     # As long as any entry of the cases: the bound is tested elsewhere.
     node = Node(new_prefix(), server.port, max_staleness=3600)
 
@@ -43,7 +42,7 @@ async def redis(server: RedisServer) -> AsyncIterator[tuple[CacheStore, Pass]]:
 
 
 @asynccontextmanager
-async def redis_away(server: RedisServer) -> AsyncIterator[tuple[CacheStore, Pass]]:
+async def redis_away(server: RedisServer) -> AsyncIterator[tuple[MemoryCache, Pass]]:
     """What serves while Redis does not."""
     node = Node(new_prefix(), server.port, max_staleness=3600)
 

@@ -8,8 +8,8 @@ from typing import Any, cast
 import pytest
 import trio
 
-from novacron.cache import Cache, peers
-from novacron.cache.peers import CHANGED
+from novacron.cache import Cache, invalidation
+from novacron.cache.invalidation import CHANGED
 from novacron.config.schema import CacheSettings
 from novacron.errors import NetworkError
 from novacron.protocol.frames import encode_payload
@@ -28,10 +28,10 @@ class Member:
 
     async def filled(self, *keys: str) -> None:
         for key in keys:
-            self.cache.store._replace(key, b"old", None)
+            self.cache.store._keep(key, b"old", float("inf"))
 
     def has(self, key: str) -> bool:
-        return self.cache.get_nowait(key) is not None
+        return self.cache.store.get_nowait(key) is not None
 
 
 @pytest.fixture
@@ -62,21 +62,14 @@ async def test_every_node_hears_of_a_change_also_one_without_a_session(
 ) -> None:
     members = [await start(number) for number in (1, 2, 3)]
     await all_known(*members)
-    changes: list[tuple[Callable[[Cache], Any], str | None]] = [
-        (lambda cache: cache.delete("key"), "key"),
-        (lambda cache: cache.set("key", b"new"), "key"),
-        (lambda cache: cache.clear(), None),
-    ]
-    for change, key in changes:
-        heard: list[str | None] = []
-        for member in members:
-            await member.filled("key", "other")
-        members[1].cache.watch(heard.append)
-        await change(members[2].cache)
-        await until(lambda: not any(each.has("key") for each in members[:2]))
-        assert members[0].has("other") is (key is not None)
-        assert heard == [key]
-        members[1].cache.store._listeners.clear()
+    heard: list[str | None] = []
+    for member in members:
+        await member.filled("key", "other")
+    members[1].cache.store.watch(heard.append)
+    await members[2].cache.store.delete("key")
+    await until(lambda: not any(each.has("key") for each in members[:2]))
+    assert members[0].has("other")
+    assert heard == ["key"]
 
 
 async def test_a_node_of_an_earlier_release_is_no_obstacle(start: Callable[..., Any]) -> None:
@@ -84,20 +77,20 @@ async def test_a_node_of_an_earlier_release_is_no_obstacle(start: Callable[..., 
     await until(lambda: len(one.node.network.nodes()) == 3)
     for _ in range(3):
         await other.filled("key")
-        await one.cache.delete("key")
+        await one.cache.store.delete("key")
         await until(lambda: not other.has("key"))
-    await until(lambda: not one.cache._peers._untold)
+    await until(lambda: not one.cache._invalidations._pending)
 
 
 async def test_of_too_many_changes_it_is_said_that_any_key_may_have_changed(
     start: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peers, "MOST_KEYS", 3)
+    monkeypatch.setattr(invalidation, "MOST_KEYS", 3)
     one, other = await start(1), await start(2)
     await all_known(one, other)
     await other.filled("key")
     for number in range(5):
-        await one.cache.delete(str(number))
+        await one.cache.store.delete(str(number))
     await until(lambda: not other.has("key"))
 
 
