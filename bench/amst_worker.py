@@ -22,6 +22,7 @@ from typing import Any
 import trio
 
 from novacron._native import tcp
+from novacron.address import split_address
 from novacron.config.schema import AmstSettings
 from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.dwcp.amst.links.listener import open_data_listener
@@ -31,7 +32,6 @@ from novacron.dwcp.amst.links.v1 import open_link
 from novacron.dwcp.amst.transfers.byte_streams import DEFAULT_WINDOW
 from novacron.dwcp.link import Link, Moving, Source, Target
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
-from novacron.network.transport import split_address
 
 _CONTEXT = bytes(32)
 _NUMBER = 1
@@ -210,7 +210,7 @@ class Worker:
             listener.close()
 
         self._nursery.start_soon(accept)
-        return {"port": split_address(listener.address, "")[1]}
+        return {"port": split_address(listener.address)[1]}
 
     async def _dial_v1(self, host: str, port: int) -> None:
         dialer = TlsDialer(lambda: self._tls(ssl.PROTOCOL_TLS_CLIENT))

@@ -1,4 +1,8 @@
-"""The peer listener, sessions to other nodes, and the seam they stand on."""
+"""Sessions with the other nodes: the mutual-TLS listener, dialling, membership, requests and their answers.
+
+Start at ``component``. A connection (``tcp_tls``, ``listener``) passes ``handshakes`` and becomes a
+``session`` in the ``registry``; ``authorization`` checks each request of a peer against the roles.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ __all__ = ["Network"]
 
 
 def __getattr__(name: str) -> Any:
-    # The component pulls in the security package; the seam and its tests do not need it.
+    # The component pulls in the security package; sessions and errors do not need it.
     if name == "Network":
         from novacron.network.component import Network
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-import socket
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final
 
 import trio
 
 from novacron import spans
+from novacron.address import is_wildcard, split_address
 from novacron.component import (
     Component,
     Criticality,
@@ -22,22 +22,19 @@ from novacron.component import (
 )
 from novacron.config.schema import NetworkSettings
 from novacron.environment import Identity
-from novacron.errors import NetworkError, NovaCronError
-from novacron.network import distrust
-from novacron.network.contacts import Contacts
-from novacron.network.description import describe
-from novacron.network.disputes import IN_USE, Claims, Disputes
+from novacron.errors import NovaCronError
+from novacron.network.authorization import guarded
+from novacron.network.contacts import Contacts, parse_address
 from novacron.network.errors import NetworkStoppingError
-from novacron.network.guard import guarded
 from novacron.network.handshakes import Handshakes
+from novacron.network.id_conflicts import IN_USE, Claims, Disputes
 from novacron.network.listener import AcceptLoop
 from novacron.network.members import MEMBERS, Member, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
-from novacron.network.peers import Seed, SeedState
 from novacron.network.registry import SessionRegistry
+from novacron.network.seeds import Seed
 from novacron.network.session import PeerSession, RequestHandler
-from novacron.network.tcp_tls import TlsDialer, open_tls_listener
-from novacron.network.transport import Incoming, split_address
+from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
 from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
 from novacron.protocol.events import Closed
 from novacron.protocol.session import LocalParty
@@ -49,16 +46,13 @@ logger = logging.getLogger("novacron.network")
 PROBE_TIMEOUT: Final = 0.8
 """Seconds; less than a deep check may take, so that the answer is ours and not a timeout's."""
 
-_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-"""Addresses that mean all of this host's, and one of those to reach it by."""
 GOODBYE_TIMEOUT: Final = 3.0
 """Seconds for a peer to answer a Goodbye before a session with nothing in flight is dropped: a
 dead peer must not hold up the stop of this node for all of boot.stop.drain."""
 
 
 MAX_SERIALS: Final = 4096
-"""Nodes of which it is remembered with which certificate they came last; a link may outlive their
-session."""
+"""Nodes whose last certificate is remembered: a data link may outlive their session."""
 
 ExpulsionWatcher = Callable[[str, NovaCronError], None]
 """Is told a node's id, and why it is not served any more."""
@@ -84,7 +78,7 @@ class Network(ObservableComponent, Component):
         self._node = node
         self._handlers: dict[str, RequestHandler] = {}
         self._watchers: list[ExpulsionWatcher] = []
-        self._came_with: dict[str, tuple[str, str]] = {}
+        self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
         self._reset()
 
@@ -97,8 +91,7 @@ class Network(ObservableComponent, Component):
         self._accept_loop: AcceptLoop | None = None
         self._contacts: Contacts | None = None
         self._seeds: list[Seed] = []
-        self._local: LocalParty | None = None
-        self._dialling: trio.CancelScope | None = None
+        self._dialling = trio.CancelScope()
         self._stopping = False
 
     # For the components above ----------------------------------------------------------------
@@ -110,7 +103,7 @@ class Network(ObservableComponent, Component):
 
     @property
     def shut_out(self) -> str:
-        """Why the cluster takes this node no more, as a sentence; empty where it does."""
+        """Why the cluster refuses this node, as a sentence; empty if it does not."""
         return self._handshakes.shut_out if self._handshakes is not None else ""
 
     def session(self, node_id: str) -> PeerSession | None:
@@ -156,11 +149,13 @@ class Network(ObservableComponent, Component):
         """
         if method in self._handlers:
             raise ValueError(f"method {method} has a handler")
-        self._handlers[method] = self._for_one(guarded(method, handler, self._security.audit))
+        self._handlers[method] = self._unless_disputed(
+            guarded(method, handler, self._security.audit)
+        )
 
-    def _for_one(self, serve: RequestHandler) -> RequestHandler:
+    def _unless_disputed(self, serve: RequestHandler) -> RequestHandler:
         async def serve_one(session: PeerSession, body: bytes) -> bytes:
-            # What is kept for a node is kept by its id, which two nodes must not share.
+            # Handlers keep their state by node id, which two nodes must not share.
             await self._registry.check(session.node_id)
             return await serve(session, body)
 
@@ -180,18 +175,17 @@ class Network(ObservableComponent, Component):
             self._watchers.remove(watcher)
 
     def expel_revoked(self) -> list[tuple[str, NovaCronError]]:
-        """End at once the sessions of certificates that are revoked, or of an authority that the
-        cluster has replaced, and whatever else the nodes have that last came with one of those;
-        returns these nodes, and why."""
+        """End the sessions whose certificate is revoked or from a replaced authority, and call the watchers
+        for each node that last showed such a certificate. Returns these nodes, with the reason."""
         expelled: list[tuple[str, NovaCronError]] = []
         for session in self._registry.all():
             error = self._distrusted(session.node_id, session.serial, session.issuer)
             if error is not None:
                 session.expel(error, error.told)
-        for node_id, (serial, issuer) in list(self._came_with.items()):
+        for node_id, (serial, issuer) in list(self._last_certificates.items()):
             error = self._distrusted(node_id, serial, issuer)
             if error is not None:
-                del self._came_with[node_id]
+                del self._last_certificates[node_id]
                 expelled.append((node_id, error))
                 for watcher in list(self._watchers):
                     watcher(node_id, error)
@@ -211,24 +205,25 @@ class Network(ObservableComponent, Component):
         AddressInvalidError for a seed or advertised address that is none."""
         self._reset()
         settings = self._settings
-        seeds = [(*split_address(seed, "network.seeds"), seed) for seed in settings.seeds]
+        seeds = [(*parse_address(seed, "network.seeds"), seed) for seed in settings.seeds]
         if settings.advertise_address is not None:
-            split_address(settings.advertise_address, "network.advertise_address")
+            parse_address(settings.advertise_address, "network.advertise_address")
         certificates = self._security.certificates
         listener = await open_tls_listener(
             settings.listen_address, settings.port, certificates.server_context, again=self._port
         )
-        self._port = split_address(listener.address, "network.port")[1]
+        bound, self._port = split_address(listener.address)
         self._accept_loop = AcceptLoop(
             listener,
             self._accepted,
             max_connections=settings.max_connections,
             max_per_host=settings.max_connections_per_peer,
         )
-        self._local = LocalParty(
+        local = LocalParty(
             self._identity.node_id,
             self._node.boot_id,
-            address=settings.advertise_address or _dialable(listener.address),
+            # Peers cannot dial a wildcard, and no address is better than a wrong one.
+            address=settings.advertise_address or ("" if is_wildcard(bound) else listener.address),
             optional=FEATURE_REQUESTS | FEATURE_TRACES,
             max_frame_bytes=settings.max_frame_bytes,
             handshake_timeout=settings.handshake_timeout,
@@ -238,14 +233,7 @@ class Network(ObservableComponent, Component):
         self._disputes = Disputes(self._registry, nursery)
         self._claims = Claims(self._identity.node_id)
         self._handlers[IN_USE] = guarded(IN_USE, self._claims.hear, self._security.audit)
-        self._handshakes = Handshakes(
-            self._security,
-            settings,
-            self._local,
-            TlsDialer(certificates.client_context),
-            self._handlers,
-            self._claims,
-        )
+        self._handshakes = Handshakes(self._security, settings, local, self._handlers, self._claims)
 
         def serve(session: PeerSession, address: str) -> None:
             self._admit(session, address)
@@ -253,13 +241,12 @@ class Network(ObservableComponent, Component):
             spans.within(None).run(nursery.start_soon, self._serve_dialled, session)
 
         own = own_member(
-            self._identity.node_id, self._identity.node_name, self._local.address, self._port
+            self._identity.node_id, self._identity.node_name, local.address, self._port
         )
         self._members = Members(own, self._registry)
         heard = guarded(MEMBERS, self._members.hear, self._security.audit)
-        self._handlers[MEMBERS] = self._for_one(heard)
-        contacts = Contacts(self._identity.node_id, self._registry, self._handshakes.dial, serve)
-        contacts.members = self._members
+        self._handlers[MEMBERS] = self._unless_disputed(heard)
+        contacts = Contacts(self._members, self._registry, self._handshakes.dial, serve)
         contacts.seeds = self._seeds = [
             Seed(
                 host,
@@ -283,12 +270,14 @@ class Network(ObservableComponent, Component):
         self._stopping = True
         if self._accept_loop is not None:
             self._accept_loop.stop()
-        if self._dialling is not None:
-            self._dialling.cancel()
-        self._registry.leave_all(GoodbyeReason.STOPPING, "the node stops")
+        self._dialling.cancel()
+        for session in self._registry.all():
+            session.leave(GoodbyeReason.STOPPING, "the node stops")
         with trio.move_on_after(GOODBYE_TIMEOUT):
             await self._registry.wait_empty()
-        self._registry.abort_idle()
+        for session in self._registry.all():
+            if not session.machine.owed:
+                session.abort()
         await self._registry.wait_empty()
 
     async def shutdown(self) -> None:
@@ -297,8 +286,7 @@ class Network(ObservableComponent, Component):
         if self._accept_loop is not None:
             self._accept_loop.stop()
             self._accept_loop = None
-        if self._dialling is not None:
-            self._dialling.cancel()
+        self._dialling.cancel()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         loop = self._accept_loop
@@ -306,7 +294,7 @@ class Network(ObservableComponent, Component):
             return Health(HealthState.UNHEALTHY, "the peer listener does not accept connections")
         details = {"sessions": len(self._registry), **loop.statistics()}
         if depth is not HealthDepth.SHALLOW:
-            if not loop.saturated and not await self._probe(loop):
+            if not loop.saturated and not await loop.probe(PROBE_TIMEOUT):
                 return Health(
                     HealthState.UNHEALTHY, "the peer listener did not take a connection", details
                 )
@@ -322,7 +310,7 @@ class Network(ObservableComponent, Component):
             "address": self.address,
             "listener": loop.statistics() if loop is not None else None,
             "sessions": len(self._registry),
-            "peers": [describe(session) for session in self._registry.everyone()],
+            "peers": [session.describe() for session in self._registry.everyone()],
             "seeds": [seed.statistics() for seed in self._seeds],
         }
 
@@ -335,7 +323,7 @@ class Network(ObservableComponent, Component):
         for member in sorted(self._members.all(), key=lambda each: (each.name, each.node_id)):
             node_id = member.node_id
             state = "connected" if self._registry.find(node_id) is not None else "no session"
-            if self._registry.is_disputed(node_id):
+            if node_id in self._registry.disputed:
                 state = "id in use twice"
             rows.append(_row(member, state, self._members.seen_seconds(node_id)))
         return rows
@@ -345,38 +333,15 @@ class Network(ObservableComponent, Component):
         if self._members is not None:
             self._members.remove(node_id)
 
-    async def _probe(self, loop: AcceptLoop) -> bool:
-        """Connect to the own listener; the accept loop knows the address and answers by an event,
-        so that the check costs no handshake and counts as no failure of one."""
-        host, port = split_address(loop.listener.address, "network.port")
-        host = _WILDCARDS.get(host, host)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        connection = trio.socket.socket(family, socket.SOCK_STREAM)
-        with connection, trio.move_on_after(PROBE_TIMEOUT):
-            try:
-                await connection.bind((host, 0))
-                name, number = connection.getsockname()[:2]
-                address = f"[{name}]:{number}" if ":" in name else f"{name}:{number}"
-                accepted = loop.expect_probe(address)
-                try:
-                    await connection.connect((host, port))
-                    await accepted.wait()
-                finally:
-                    loop.forget_probe(address)
-            except OSError:
-                return False
-            return True
-        return False
-
     # Sessions --------------------------------------------------------------------------------
 
     async def _dial_seeds(self) -> None:
-        with trio.CancelScope() as self._dialling:
+        with self._dialling:
             async with trio.open_nursery() as nursery:
                 for seed in self._seeds:
                     nursery.start_soon(seed.run)
 
-    async def _accepted(self, incoming: Incoming) -> None:
+    async def _accepted(self, incoming: TlsIncoming) -> None:
         assert self._handshakes is not None
         session = await self._handshakes.accept(incoming)
         if session is not None:
@@ -391,7 +356,7 @@ class Network(ObservableComponent, Component):
             logger.exception("a peer session failed", extra={"peer": session.node_id})
 
     def _admit(self, session: PeerSession, dialled: str | None) -> None:
-        """Into the registry; who asks for it from now on finds it. :meth:`_serve` takes it out."""
+        """Put *session* into the registry; :meth:`_serve` takes it out."""
         assert self._contacts is not None
         assert self._disputes is not None
         assert self._handshakes is not None
@@ -399,10 +364,10 @@ class Network(ObservableComponent, Component):
         self._registry.add(session)
         self._disputes.look(session.node_id)
         self._handshakes.shut_out = ""
-        self._came_with.pop(session.node_id, None)
-        self._came_with[session.node_id] = (session.serial, session.issuer)
-        while len(self._came_with) > MAX_SERIALS:
-            del self._came_with[next(iter(self._came_with))]
+        self._last_certificates.pop(session.node_id, None)
+        self._last_certificates[session.node_id] = (session.serial, session.issuer)
+        while len(self._last_certificates) > MAX_SERIALS:
+            del self._last_certificates[next(iter(self._last_certificates))]
         if self._distrusted(session.node_id, session.serial, session.issuer) is not None:
             # Revoked while the two shook hands.
             self.expel_revoked()
@@ -411,11 +376,23 @@ class Network(ObservableComponent, Component):
 
     def _distrusted(self, node_id: str, serial: str, issuer: str) -> PeerRejectedError | None:
         certificates = self._security.certificates
+        what = f"node {node_id} is not served any more"
         found = certificates.revocations.find(serial)
         if found is not None:
-            return distrust.revoked(node_id, serial, found)
+            error = PeerRejectedError(
+                what,
+                why=f"its certificate {serial} {found}",
+                remedy="see the runbook certificate-revoked",
+            )
+            error.told = f"{serial} {found}"
+            return error
         if certificates.replaced(issuer):
-            return distrust.of_a_former_authority(node_id, serial)
+            return PeerRejectedError(
+                what,
+                why=f"its certificate {serial} is of an authority that this cluster has replaced",
+                remedy="with a newer certificate it comes back by itself; else it has to join again, "
+                "see the runbook authority-key",
+            )
         return None
 
     async def _serve(self, session: PeerSession) -> None:
@@ -443,13 +420,3 @@ def _row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:
         "state": state,
         "seen_seconds": round(seen_seconds, 1),
     }
-
-
-def _dialable(bound: str) -> str:
-    """Empty for a wildcard: others cannot dial that, and saying nothing is better than a wrong
-    address."""
-    host, _ = split_address(bound, "network.listen_address")
-    return "" if host in _WILDCARDS else bound
-
-
-__all__ = ["Network", "NetworkError", "SeedState"]

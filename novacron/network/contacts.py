@@ -1,39 +1,35 @@
-"""What this node knows of others: how they are named, where they were reached, and how to again."""
+"""Resolves a node's name, id or address to a session, and dials the node if there is none."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
+from novacron.address import is_address, join_address, split_address
 from novacron.environment.ports import AddressInvalidError
 from novacron.errors import NovaCronError
 from novacron.network.errors import PeerAmbiguousError, PeerIsSelfError, PeerUnknownError
 from novacron.network.members import Members
-from novacron.network.peers import Seed, SelfDialledError
 from novacron.network.registry import SessionRegistry
+from novacron.network.seeds import Dial, Seed, SelfDialledError
 from novacron.network.session import PeerSession
-from novacron.network.transport import join_address, split_address
 from novacron.protocol.states import State
 
 MIN_PREFIX: Final = 4
 """Characters of a node's id. Fewer would mean another node as soon as the cluster has grown."""
 MAX_NODES: Final = 1024
-"""Whose addresses are remembered; the ones not met for the longest time are forgotten."""
+"""Nodes whose addresses are remembered; the ones not met for the longest time are forgotten."""
 MAX_ADDRESSES: Final = 3
-"""Of one node; a node has an address that it advertises and one or two it is dialled at."""
+"""Addresses of one node: the one that it advertises, and one or two it is dialled at."""
 MAX_NAMED: Final = 8
 """Nodes that an error names."""
-_LOOKS_LIKE_ADDRESS: Final = ":"
-"""In ``host:port`` and never in a node's id."""
 _ID_CHARACTERS: Final = frozenset("0123456789abcdef-")
 """A name with any other is a host's. A host that is called by these alone needs its port."""
 DEFAULT_PORT: Final = 7401
-"""Of a host that is named without one: where nodes listen unless ``network.port`` says otherwise."""
+"""For a host that is named without a port: the default of ``network.port``."""
 
-Dial = Callable[[str, int], Awaitable[PeerSession]]
-"""Connects and does both handshakes; the caller has the session served."""
 Serve = Callable[[PeerSession, str], None]
 """Puts a session that was dialled at an address into the registry, at once, and starts the task
 that runs it to its end."""
@@ -51,17 +47,19 @@ class _Attempt:
 class Contacts:
     """Finds sessions by the names operators use, and makes those that are not there."""
 
-    def __init__(self, own_id: str, registry: SessionRegistry, dial: Dial, serve: Serve) -> None:
+    def __init__(
+        self, members: Members, registry: SessionRegistry, dial: Dial, serve: Serve
+    ) -> None:
         self.seeds: list[Seed] = []
-        self.members: Members | None = None
-        self._own_id = own_id
+        self._members = members
+        self._own_id = members.own.node_id
         self._registry = registry
         self._dial = dial
         self._serve = serve
         self._attempts: dict[str, _Attempt] = {}
         self._addresses: dict[str, list[str]] = {}
         # Only what was dialled: an address that a node merely advertises may be another node's,
-        # and whoever names that address means the other one.
+        # and a caller that names that address means the other one.
         self._dialled: dict[str, str] = {}
 
     def learn(self, session: PeerSession, dialled: str | None) -> None:
@@ -71,7 +69,7 @@ class Contacts:
         self._addresses[session.node_id] = addresses
         advertised = session.peer.address if session.peer is not None else ""
         for address in (advertised, dialled):
-            if address and _is_address(address):
+            if address and is_address(address):
                 if address in addresses:
                     addresses.remove(address)
                 addresses.insert(0, address)
@@ -85,8 +83,8 @@ class Contacts:
             del self._dialled[next(iter(self._dialled))]
 
     async def connect(self, host: str, port: int) -> PeerSession:
-        """A new session with whoever is there, which is served already. Who asks while it is being
-        made gets the same one, or the same error.
+        """A new session with the node at that address, already being served. Concurrent callers get
+        the same session, or the same error.
 
         Raises:
           NetworkError, SecurityError: none could be made.
@@ -99,7 +97,7 @@ class Contacts:
                 return attempt.session
             if attempt.error is not None:
                 raise attempt.error
-            # Who made the attempt was cancelled, which is no answer for the others.
+            # The caller that made the attempt was cancelled, which is no answer for the others.
         attempt = self._attempts[address] = _Attempt()
         try:
             attempt.session = await self._dial(host, port)
@@ -113,12 +111,11 @@ class Contacts:
         return attempt.session
 
     async def again(self, session: PeerSession) -> PeerSession:
-        """Another session with the node of *session*, in whose place it comes. Raises as
-        :meth:`reach`."""
+        """Dial the node of *session* again, to replace that session. Raises as :meth:`reach`."""
         failure: NovaCronError | None = None
         for address in list(self._addresses.get(session.node_id, ())):
             try:
-                return await self.connect(*split_address(address, ""))
+                return await self.connect(*parse_address(address))
             except SelfDialledError:
                 continue
             except NovaCronError as exc:
@@ -131,7 +128,7 @@ class Contacts:
         """See :meth:`novacron.network.component.Network.reach`."""
         if node.startswith("[") and node.endswith("]"):
             return await self._reach_address(f"{node}:{DEFAULT_PORT}")
-        if _LOOKS_LIKE_ADDRESS in node:
+        if ":" in node:
             return await self._reach_address(node)
         if (named := self._named(node)) is not None:
             return await self._reach_node(named, node)
@@ -140,7 +137,7 @@ class Contacts:
         return await self._reach_node(self._resolve(node), node)
 
     async def _reach_address(self, text: str) -> PeerSession:
-        host, port = split_address(text, "")
+        host, port = parse_address(text)
         address = join_address(host, port)
         seeds = [seed for seed in self.seeds if seed.address == address]
         known = [seed.node_id for seed in seeds] + [self._dialled.get(address)]
@@ -161,19 +158,18 @@ class Contacts:
 
     async def _reach_node(self, node_id: str, text: str) -> PeerSession:
         await self._registry.check(node_id)
-        if self.members is not None:
-            self.members.check(node_id)
+        self._members.check(node_id)
         session = self._live(node_id)
         if session is not None:
             return session
         failure: NovaCronError | None = None
         found = ""
         addresses = list(self._addresses.get(node_id, ()))
-        if self.members is not None and (told := self.members.address(node_id)):
+        if told := self._members.address(node_id):
             addresses.append(told)
         for address in dict.fromkeys(addresses):
             try:
-                session = await self.connect(*split_address(address, ""))
+                session = await self.connect(*parse_address(address))
             except SelfDialledError:
                 found = f"{address} is this node now"
             except NovaCronError as exc:
@@ -194,7 +190,7 @@ class Contacts:
 
     def _named(self, text: str) -> str | None:
         """The id of the node that people call *text*; None where none is called so."""
-        found = self.members.find(text) if self.members is not None else []
+        found = self._members.find(text)
         if len(found) > 1:
             raise PeerAmbiguousError(
                 f"{text!r} may be any of several nodes",
@@ -233,7 +229,7 @@ class Contacts:
 
     def _known(self) -> list[str]:
         seeds = [seed.node_id for seed in self.seeds if seed.node_id is not None]
-        told = [each.node_id for each in self.members.all()] if self.members is not None else []
+        told = [each.node_id for each in self._members.all()]
         return (
             [session.node_id for session in self._registry.everyone()]
             + list(self._addresses)
@@ -242,17 +238,22 @@ class Contacts:
         )
 
     def _live(self, node_id: str) -> PeerSession | None:
-        """Its session, unless that is about to end and takes no requests."""
+        """The node's session, unless it is about to end and takes no requests."""
         session = self._registry.find(node_id)
         return session if session is not None and session.machine.state is State.OPEN else None
 
 
-def _is_address(text: str) -> bool:
+def parse_address(text: str, key: str = "") -> tuple[str, int]:
+    """Host and port of *text*, the value of *key*. Raises AddressInvalidError."""
     try:
-        split_address(text, "")
-    except AddressInvalidError:
-        return False
-    return True
+        return split_address(text)
+    except ValueError:
+        raise AddressInvalidError(
+            f"{text!r} is not an address",
+            why="it has to be host:port, or [address]:port for IPv6",
+            remedy="correct it",
+            key=key,
+        ) from None
 
 
 def _listed(nodes: list[str]) -> str:

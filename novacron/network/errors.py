@@ -1,4 +1,4 @@
-"""What goes wrong on the way to a peer session, before the protocol itself has a say."""
+"""The errors of connecting to a peer, of naming one, and of its answers."""
 
 from __future__ import annotations
 

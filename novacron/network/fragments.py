@@ -29,10 +29,7 @@ def room(session: PeerSession) -> int:
 
 
 class Fragments:
-    """
-    Args:
-      method: By which the rest is fetched; :meth:`tell_rest` is its handler.
-    """
+    """Splits and reassembles messages. Register :meth:`tell_rest` as the handler of *method*."""
 
     def __init__(self, method: str) -> None:
         self._method = method

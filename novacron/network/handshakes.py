@@ -1,5 +1,4 @@
-"""From a connection to a session with a node that is known: both handshakes, and what is said where
-one of them fails."""
+"""Turns a connection into a session: the TLS handshake, the check of the certificate, Hello and Welcome."""
 
 from __future__ import annotations
 
@@ -10,32 +9,32 @@ from typing import Final
 
 import trio
 
+from novacron.address import join_address
 from novacron.config.schema import NetworkSettings
 from novacron.errors import NetworkError, NovaCronError, SecurityError
-from novacron.network import distrust
-from novacron.network.disputes import Claims
+from novacron.network.authorization import record_rejection
 from novacron.network.errors import NodeIdInUseError, TlsError
-from novacron.network.guard import is_rejection, record_rejection
+from novacron.network.id_conflicts import Claims
 from novacron.network.metrics import HANDSHAKE_FAILURES
-from novacron.network.peers import SelfDialledError
+from novacron.network.seeds import SelfDialledError
 from novacron.network.session import FLUSH_TIMEOUT, PeerSession, RequestHandler
-from novacron.network.transport import Dialer, Incoming, Stream
+from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.events import Failed, RefusedError, SessionTimeoutError
 from novacron.protocol.messages import Error, encode
 from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from novacron.security import Security
-from novacron.security.errors import PeerRejectedError
+from novacron.security.errors import PeerRejectedError, ReplacedAuthorityError, RevokedError
 
 logger: Final = logging.getLogger("novacron.network")
 
 
 class Handshakes:
-    """Makes sessions; whoever asks has them served.
+    """Makes sessions; the caller runs them.
 
     Args:
-      handlers: What peers may ask for on these sessions.
+      handlers: The methods that peers may call on these sessions.
       claims: Is told where this node's id is in use as well.
     """
 
@@ -44,40 +43,41 @@ class Handshakes:
         security: Security,
         settings: NetworkSettings,
         local: LocalParty,
-        dialer: Dialer,
         handlers: Mapping[str, RequestHandler],
         claims: Claims,
     ) -> None:
         self._security = security
         self._settings = settings
         self._local = local
-        self._dialer = dialer
+        self._dialer = TlsDialer(security.certificates.client_context)
         self._handlers = handlers
         self._claims = claims
         self.shut_out = ""
-        """That this node's authority was replaced while it was away, or its certificate revoked, as a
-        sentence; until a session comes about."""
+        """Why peers refuse this node (revoked, or authority replaced); emptied by the next session."""
 
-    async def accept(self, incoming: Incoming) -> PeerSession | None:
-        """A session with whoever has called; None where none came about, which is on record."""
+    async def accept(self, incoming: TlsIncoming) -> PeerSession | None:
+        """A session with the caller; None if the handshake failed, which is counted and logged."""
         started_at = trio.current_time()
         stream = session = None
         try:
             with trio.move_on_at(started_at + self._settings.handshake_timeout):
                 stream = await incoming.handshake()
             if stream is None:
-                _count_failure(Role.ACCEPTOR, "handshake_timeout", incoming.peer_address, None)
+                HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, "handshake_timeout")
                 return None
             own_issuer = self._security.certificates.issuer()
             session = await self._authenticate(stream, Role.ACCEPTOR, started_at, own_issuer)
             await session.handshake()
         except NovaCronError as exc:
-            said = self.explain(exc)
-            _count_failure(Role.ACCEPTOR, _reason(exc, session), incoming.peer_address, said)
+            reason, said = _reason(exc, session), self.explain(exc)
+            HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, reason)
+            # At info: anybody who reaches the port can cause these, and the metric counts them all.
+            logger.info(
+                "no session with %s: %s", incoming.peer_address, said, extra={"reason": reason}
+            )
             if isinstance(exc, ViolationError) and exc.error_code is ErrorCode.IN_USE:
                 self._claims.note(incoming.peer_host)
-            if is_rejection(exc):
-                await record_rejection(self._security.audit, incoming.peer_address, exc)
+            await record_rejection(self._security.audit, incoming.peer_address, exc)
         finally:
             if session is None:
                 incoming.close()
@@ -86,13 +86,13 @@ class Handshakes:
         return session if session is not None and session.peer is not None else None
 
     async def dial(self, host: str, port: int) -> PeerSession:
-        """A session with whoever is there.
+        """A session with the node at that address.
 
         Raises:
           NetworkError, SecurityError: none could be made.
           SelfDialledError: this node is there.
         """
-        settings = self._settings
+        settings, address = self._settings, join_address(host, port)
         started_at = trio.current_time()
         session = None
         try:
@@ -105,12 +105,12 @@ class Handshakes:
                 await session.handshake()
                 return session
             raise SessionTimeoutError(
-                f"no session with {host}:{port}",
+                f"no session with {address}",
                 why=f"it took longer than {trio.current_time() - started_at:.0f} s",
                 key="network.connect_timeout",
             )
         except NovaCronError as exc:
-            _count_failure(Role.INITIATOR, _reason(exc, session), f"{host}:{port}", None)
+            HANDSHAKE_FAILURES.inc(Role.INITIATOR, _reason(exc, session))
             if (
                 session is not None
                 and session.node_id == self._local.node_id
@@ -119,8 +119,8 @@ class Handshakes:
                 if isinstance(exc, RefusedError) and exc.error_code == ErrorCode.SELF:
                     raise SelfDialledError from exc
                 # This node would have known itself, so it was another one, of whatever version.
-                self._claims.note(f"{host}:{port}")
-                raise NodeIdInUseError(session.node_id, f"{host}:{port}") from exc
+                self._claims.note(address)
+                raise NodeIdInUseError(session.node_id, address) from exc
             if (explained := self.explain(exc)) is not exc:
                 raise explained from exc
             if (
@@ -129,7 +129,13 @@ class Handshakes:
                 and exc.reason == "refused"
                 and self._security.certificates.succeeded_by(session.issuer)
             ):
-                error = distrust.replaced(self._local.node_id, f"{host}:{port}")
+                # The peer has shown the handover from this node's authority to another one.
+                error = ReplacedAuthorityError(
+                    f"no session with {address}",
+                    why="the cluster's authority was replaced while this node was away, and certificates "
+                    "of the one it has joined are not valid there any more",
+                    remedy=self._join_again(),
+                )
                 self.shut_out = f"{error.why}; {error.remedy}"
                 raise error from exc
             raise
@@ -138,7 +144,7 @@ class Handshakes:
                 await session.close()
 
     async def _authenticate(
-        self, stream: Stream, role: Role, started_at: float, own_issuer: str
+        self, stream: TlsStream, role: Role, started_at: float, own_issuer: str
     ) -> PeerSession:
         try:
             # In a thread: it verifies a signature, and the first call imports the X.509 library.
@@ -168,9 +174,18 @@ class Handshakes:
         """*error*, or what it means where a peer says that this node's certificate was revoked."""
         if not isinstance(error, RefusedError) or error.error_code != ErrorCode.REVOKED:
             return error
-        revoked = distrust.own_revoked(self._local.node_id, error.why)
+        revoked = RevokedError(
+            "the other nodes do not serve this one any more",
+            why=f"its certificate {error.why}",
+            remedy=f"if it is to come back, {self._join_again()}",
+        )
         self.shut_out = f"{revoked.why}; {revoked.remedy}"
         return revoked
+
+    def _join_again(self) -> str:
+        from novacron.security.pki.joined_material import JOIN_AGAIN  # a boot needs none of it
+
+        return JOIN_AGAIN.format(node_id=self._local.node_id)
 
 
 def _reason(exc: NovaCronError, session: PeerSession | None) -> str:
@@ -183,10 +198,3 @@ def _reason(exc: NovaCronError, session: PeerSession | None) -> str:
     if session is not None and isinstance(session.outcome, Failed):
         return session.outcome.reason
     return exc.code.rpartition(".")[2]
-
-
-def _count_failure(role: Role, reason: str, address: str, exc: NovaCronError | None) -> None:
-    HANDSHAKE_FAILURES.inc(role, reason)
-    if exc is not None:
-        # At info: whoever can reach the port can make these, and the metric counts them all.
-        logger.info("no session with %s: %s", address, exc, extra={"reason": reason})

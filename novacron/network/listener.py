@@ -8,14 +8,16 @@ address to hold all the places meets the limit for one address first.
 from __future__ import annotations
 
 import logging
+import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import trio
 
+from novacron.address import dialable, join_address, split_address
 from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError
 from novacron.network.metrics import CONNECTIONS, PAUSES, REFUSED
-from novacron.network.transport import Incoming, Listener
+from novacron.network.tcp_tls import TlsIncoming, TlsListener
 
 logger = logging.getLogger("novacron.network")
 
@@ -27,7 +29,7 @@ ABORTED_PAUSE: Final = 0.01
 REPEAT_LOG: Final = 60.0
 """Seconds in which the same trouble is logged once."""
 
-Handler = Callable[[Incoming], Awaitable[None]]
+Handler = Callable[[TlsIncoming], Awaitable[None]]
 
 
 class AcceptLoop:
@@ -38,7 +40,7 @@ class AcceptLoop:
     """
 
     def __init__(
-        self, listener: Listener, handle: Handler, *, max_connections: int, max_per_host: int
+        self, listener: TlsListener, handle: Handler, *, max_connections: int, max_per_host: int
     ) -> None:
         self.listener = listener
         self.accepting = False
@@ -69,14 +71,25 @@ class AcceptLoop:
             "accepted": self.accepted,
         }
 
-    def expect_probe(self, address: str) -> trio.Event:
-        """The health check is about to connect from *address*: the event is set when that
-        connection is accepted, which is all it is for."""
-        event = self._probes[address] = trio.Event()
-        return event
-
-    def forget_probe(self, address: str) -> None:
-        self._probes.pop(address, None)
+    async def probe(self, within: float) -> bool:
+        """Whether a connection to the listener is accepted *within* that many seconds. The loop knows it by
+        its address, so it costs no handshake and does not count as a failed one."""
+        host, port = split_address(self.listener.address)
+        host, source = dialable(host), ""
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        accepted = trio.Event()
+        with trio.socket.socket(family) as connection, trio.move_on_after(within):
+            try:
+                await connection.bind((host, 0))
+                source = join_address(*connection.getsockname()[:2])
+                self._probes[source] = accepted
+                await connection.connect((host, port))
+                await accepted.wait()
+            except OSError:
+                return False
+            finally:
+                self._probes.pop(source, None)
+        return accepted.is_set()
 
     def stop(self) -> None:
         """Stop listening; connections that were accepted go on."""
@@ -112,20 +125,18 @@ class AcceptLoop:
             self.accepting = False
             self.listener.close()
 
-    async def _accept(self) -> Incoming:
+    async def _accept(self) -> TlsIncoming:
         while True:
             try:
-                incoming = await self.listener.accept()
+                return await self.listener.accept()
             except AcceptExhaustedError as exc:
                 PAUSES.inc("exhausted")
                 self._complain(str(exc), {"key": exc.key})
                 await trio.sleep(EXHAUSTED_PAUSE)
             except AcceptAbortedError:
                 await trio.sleep(ABORTED_PAUSE)
-            else:
-                return incoming
 
-    def _admit(self, incoming: Incoming) -> bool:
+    def _admit(self, incoming: TlsIncoming) -> bool:
         probe = self._probes.pop(incoming.peer_address, None)
         if probe is not None:
             probe.set()
@@ -146,7 +157,7 @@ class AcceptLoop:
         CONNECTIONS.set(self.connections)
         return True
 
-    async def _serve(self, incoming: Incoming) -> None:
+    async def _serve(self, incoming: TlsIncoming) -> None:
         host = incoming.peer_host
         try:
             await self._handle(incoming)

@@ -1,7 +1,7 @@
-"""Who the nodes of the cluster are: each tells all that it meets of itself and of those it knows.
+"""Cluster membership by gossip: each node tells its peers about itself and the nodes that it knows.
 
-So a node needs a session with one other to know them all, and dials the rest when something is to be sent.
-What a peer says of a third node is a hint of where to dial; who is there shows its certificate.
+So a node needs a session with one other to know them all, and dials the rest when it has to send.
+A peer's word about a third node is only a hint where to dial; the node there must show its certificate.
 """
 
 from __future__ import annotations
@@ -13,12 +13,11 @@ from typing import Any, Final
 
 import trio
 
-from novacron.environment.ports import AddressInvalidError
+from novacron.address import host_of, is_address, join_address
 from novacron.errors import NetworkError
 from novacron.network.errors import NodeIdInUseError
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
-from novacron.network.transport import join_address, split_address
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.frames import decode_payload, encode_payload
 from novacron.record import Record
@@ -26,7 +25,7 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.network")
 
 MEMBERS: Final = "peers.members"
-"""Exchanges what two nodes know: a map with ``members``, the sender first."""
+"""The request that exchanges the lists of two nodes: a map with ``members``, the sender first."""
 
 GATHER: Final = 0.2
 """Seconds for which news is gathered: a cluster that starts has much of it at once."""
@@ -48,11 +47,11 @@ ANSWER_WITHIN: Final = 15.0
 class Member(Record):
     node_id: str
     name: str
-    """What people call it; empty for a node of an earlier version."""
+    """Its ``system.name``; empty for a node of an earlier version."""
     address: str
     """``host:port``; empty where it is not known."""
     since: int
-    """When it was started, in seconds since the epoch by its own clock: the later word counts."""
+    """When it was started, in seconds since the epoch by its own clock: the later start wins."""
 
 
 class Members:
@@ -65,8 +64,7 @@ class Members:
         self._known: dict[str, Member] = {}
         self._seen_at: dict[str, float] = {}
         self._removed: dict[str, Member] = {}
-        """Those that somebody has removed, as they were then. What others still say of that start of
-        theirs is old."""
+        """Tombstones of removed nodes: gossip about the same or an earlier start is ignored."""
         self._version = 0
         """Grows with each change of what is known."""
         self._changed: dict[str, int] = {}
@@ -78,12 +76,12 @@ class Members:
         self._turns = trio.CapacityLimiter(AT_ONCE)
 
     async def run(self) -> None:
-        """Exchange with whoever comes, with all when there is news, and now and then."""
+        """Exchange with each new peer, with all peers after a change, and with a few periodically."""
         disputed: frozenset[str] = frozenset()
         async with trio.open_nursery() as nursery:
             while True:
-                self._meet()
-                now_disputed = self._registry.disputed
+                self._refresh()
+                now_disputed = frozenset(self._registry.disputed)
                 for node_id in disputed ^ now_disputed:
                     self._change(node_id)
                 disputed = now_disputed
@@ -92,7 +90,7 @@ class Members:
                 for session in present - self._asked:
                     if self._told.get(session, -1) < version:
                         nursery.start_soon(self._exchange, session)
-                # Behind the exchange and not before: whoever comes is told at once.
+                # After the exchange, not before: a new peer is told at once.
                 await trio.sleep(GATHER)
                 with trio.move_on_after(TELL_EVERY) as waiting:
                     if self._version == version and present == set(self._registry):
@@ -102,7 +100,7 @@ class Members:
                         sorted(present, key=id), min(REMINDED, len(present))
                     ):
                         self._told.pop(session, None)
-                    # All are to go on believing it.
+                    # Repeated, or the peers would let the conflict expire.
                     for node_id in disputed:
                         self._change(node_id)
 
@@ -128,14 +126,14 @@ class Members:
         return member.address if member is not None else ""
 
     def all(self) -> list[Member]:
-        self._meet()
+        self._refresh()
         return list(self._known.values())
 
-    def _meet(self) -> None:
-        """Know those that there is a session with, and forget whom nobody has seen for long."""
+    def _refresh(self) -> None:
+        """Add the nodes that have a session, and forget nodes that nobody has seen for long."""
         now = trio.current_time()
         for session in self._registry.everyone():
-            self._note(_met(session))
+            self._merge(_met(session))
             if session.node_id in self._known:
                 self._seen_at[session.node_id] = now
         for node_id, seen_at in list(self._seen_at.items()):
@@ -147,9 +145,9 @@ class Members:
     def remove(self, node_id: str) -> None:
         """Forget that node, and have the others do so."""
         if node_id in self._known:
-            self._bury(self._known[node_id])
+            self._tombstone(self._known[node_id])
 
-    def _bury(self, member: Member) -> None:
+    def _tombstone(self, member: Member) -> None:
         """*member* is gone for good, unless it runs or was started since."""
         node_id = member.node_id
         known, removed = self._known.get(node_id), self._removed.get(node_id)
@@ -179,8 +177,8 @@ class Members:
                 news = self._news_for(session)
                 self._take(session, await session.request(MEMBERS, news, within=ANSWER_WITHIN))
         except NetworkError as exc:
-            # One that stops, or is of a version before there was this: it is known by its session.
-            logger.debug("node %s does not say whom it knows: %s", session.node_id, exc)
+            # The peer stops, or its release has no such request: it is known by its session.
+            logger.debug("node %s sends no list of members: %s", session.node_id, exc)
         finally:
             self._asked.discard(session)
 
@@ -200,7 +198,7 @@ class Members:
             here = self._registry.find(node_id) is not None
             seen = 0 if here else int(self.seen_seconds(node_id))
             row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
-            if self._registry.is_disputed(node_id):
+            if node_id in self._registry.disputed:
                 row["in_use"] = self._registry.places(node_id)
             rows.append(row)
         return encode_payload({"members": rows[:MOST_MEMBERS]})
@@ -212,13 +210,13 @@ class Members:
             if member.node_id == self.own.node_id:
                 continue
             if row.get("removed") is True:
-                self._bury(member)
+                self._tombstone(member)
                 continue
             if member.node_id == session.node_id:
                 member = member._replace(address=_reachable(member.address, session))
             elif member.address.startswith(":"):
                 member = member._replace(address="")
-            self._note(member)
+            self._merge(member)
             if isinstance(places := row.get("in_use"), str) and places:
                 self._in_use[member.node_id] = (places[:MAX_TEXT], now + IN_USE_FOR)
             if member.node_id in self._known:
@@ -227,9 +225,9 @@ class Members:
                     seen_at, self._seen_at.get(member.node_id, seen_at)
                 )
 
-    def _note(self, member: Member) -> None:
-        """The later word counts, and of one start the first that says anything: two nodes that reach a
-        third in different ways would correct each other for ever."""
+    def _merge(self, member: Member) -> None:
+        """A later start replaces the entry. For the same start only empty fields are filled in: two nodes that
+        reach a third in different ways would otherwise correct each other for ever."""
         known = self._known.get(member.node_id)
         if (gone := self._removed.get(member.node_id)) is not None:
             if member.since <= gone.since and self._registry.find(member.node_id) is None:
@@ -256,8 +254,7 @@ class Members:
 
 
 def own_member(node_id: str, name: str, advertised: str, port: int) -> Member:
-    """What a node says of itself. One that listens on every address says only the port: those it talks
-    to see the host."""
+    """This node's own entry. On a wildcard address it gives only the port: its peers see the host."""
     return Member(node_id, name[:MAX_TEXT], advertised or f":{port}", int(time.time()))
 
 
@@ -269,11 +266,8 @@ def _met(session: PeerSession) -> Member:
 def _reachable(address: str, session: PeerSession) -> str:
     if not address.startswith(":"):
         return address
-    try:
-        host, _ = split_address(session.stream.peer_address, "")
-        return join_address(host, int(address[1:]))
-    except (AddressInvalidError, ValueError):
-        return ""
+    whole = join_address(host_of(session.stream.peer_address), None) + address
+    return whole if is_address(whole) else ""
 
 
 def _rows(body: bytes) -> list[dict[str, Any]]:

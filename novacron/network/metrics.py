@@ -1,4 +1,4 @@
-"""The network's figures. No label is a peer, but for the configured seeds, which are few."""
+"""The network's metrics. No label names a peer, except the configured seeds, which are few."""
 
 from __future__ import annotations
 

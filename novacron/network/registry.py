@@ -7,7 +7,7 @@ own session is well.
 
 A copy of a node's data directory makes a second node of the same id. Each start of a node has a boot
 id, by which the two are told apart: their sessions are kept side by side, and as long as both live
-neither is "the" session of that id. :mod:`novacron.network.disputes` finds out whether they do.
+neither is "the" session of that id. :mod:`novacron.network.id_conflicts` finds out whether they do.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ class SessionRegistry:
     def __init__(self) -> None:
         self._by_node: dict[str, dict[str, PeerSession]] = {}
         """By node id and boot id."""
-        self._disputed: set[str] = set()
+        self.disputed: set[str] = set()
+        """Ids under which several nodes are known to run. Call :meth:`wake` after a change."""
         self._all: set[PeerSession] = set()
-        self._counts: dict[str, int] = {}
         self._changed = trio.lowlevel.ParkingLot()
 
     def __len__(self) -> int:
@@ -47,7 +47,7 @@ class SessionRegistry:
         return iter([session for session in found if session is not None])
 
     def all(self) -> list[PeerSession]:
-        """Those about to end as well."""
+        """Every session, also duplicates that are about to end."""
         return list(self._all)
 
     def find(self, node_id: str) -> PeerSession | None:
@@ -66,50 +66,29 @@ class SessionRegistry:
         return [session for node_id in self._by_node for session in self.holders(node_id)]
 
     async def check(self, node_id: str) -> None:
-        """Return once it is clear who *node_id* is.
+        """Return once at most one process is known to run under *node_id*.
 
         Raises:
           NodeIdInUseError: two nodes run under that id.
         """
         while len(self.holders(node_id)) > 1:
-            if node_id in self._disputed:
+            if node_id in self.disputed:
                 raise NodeIdInUseError(node_id, self.places(node_id))
             await self._changed.park()
 
     def places(self, node_id: str) -> str:
-        """Where those are that run under that id."""
+        """The addresses of the nodes that run under that id, for a message."""
         return " and at ".join(session.reached_at for session in self.holders(node_id))
 
     def wake(self) -> None:
-        """Have those look again who wait for a change."""
+        """Wake the tasks that wait for a change."""
         self._changed.unpark_all()
-
-    @property
-    def disputed(self) -> frozenset[str]:
-        return frozenset(self._disputed)
-
-    def is_disputed(self, node_id: str) -> bool:
-        return node_id in self._disputed
-
-    def dispute(self, node_id: str) -> bool:
-        """The holders of *node_id* all live; whether that is news."""
-        known = node_id in self._disputed
-        self._disputed.add(node_id)
-        self._changed.unpark_all()
-        return not known
-
-    def settle(self, node_id: str) -> bool:
-        """*node_id* is one node's; whether that is news."""
-        known = node_id in self._disputed
-        self._disputed.discard(node_id)
-        self._changed.unpark_all()
-        return known
 
     def add(self, session: PeerSession) -> None:
         """Take *session*, which is established; the one too many is told Goodbye."""
         self._all.add(session)
         SESSIONS_TOTAL.inc(session.role)
-        self._count(session, 1)
+        SESSIONS.add(1, session.role)
         processes = self._by_node.setdefault(session.node_id, {})
         old = processes.get(session.boot_id)
         if old is not None:
@@ -125,7 +104,7 @@ class SessionRegistry:
         """*session* ended. Harmless when repeated."""
         if session in self._all:
             self._all.discard(session)
-            self._count(session, -1)
+            SESSIONS.add(-1, session.role)
         processes = self._by_node.get(session.node_id, {})
         if processes.get(session.boot_id) is session:
             del processes[session.boot_id]
@@ -140,17 +119,3 @@ class SessionRegistry:
     async def wait_empty(self) -> None:
         while self._all:
             await self._changed.park()
-
-    def leave_all(self, reason: GoodbyeReason, message: str) -> None:
-        for session in tuple(self._all):
-            session.leave(reason, message)
-
-    def abort_idle(self) -> None:
-        """Drop the sessions in which this node owes no answer, without waiting for the peers."""
-        for session in tuple(self._all):
-            if not session.machine.owed:
-                session.abort()
-
-    def _count(self, session: PeerSession, change: int) -> None:
-        count = self._counts[session.role] = self._counts.get(session.role, 0) + change
-        SESSIONS.set(count, session.role)

@@ -1,5 +1,6 @@
-"""Runs a session machine on a stream: one task reads, one writes and keeps the time.
+"""A session with a peer: the protocol's state machine on a stream.
 
+One task reads, another writes and keeps the time.
 Everything the machine says goes through one bounded queue. Room in it is waited for *before* the
 machine is asked, never between its answer and the queue: a wait there could be cancelled, and the
 machine would remember as sent what never was.
@@ -11,7 +12,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -20,7 +21,7 @@ from novacron._native.tcp import TcpInfo
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import PeerForbiddenError, RequestFailedError, TlsError
 from novacron.network.metrics import BYTES, FRAMES, ROUND_TRIP, SEED_ROUND_TRIP
-from novacron.network.transport import Stream
+from novacron.network.tcp_tls import TlsStream
 from novacron.protocol import messages
 from novacron.protocol.codes import FEATURE_TRACES, ErrorCode, GoodbyeReason, MisuseError
 from novacron.protocol.events import (
@@ -50,7 +51,7 @@ FLUSH_TIMEOUT: Final = 1.0
 """Seconds for the last words of a session."""
 
 TRIPS_KEPT: Final = 32
-"""Single round trips that wait for whoever looks once in a while; a burst of pings is 10."""
+"""Single round trips kept for the sampler of paths; a burst of pings is 10."""
 
 STATUS_OK: Final = 0
 STATUS_UNKNOWN_METHOD: Final = 1
@@ -71,7 +72,7 @@ class Trip(Record):
 
     seconds: float
     info: TcpInfo | None
-    """What the kernel knew of the connection then."""
+    """The kernel's measurements at that moment."""
 
 
 class _Reply:
@@ -97,7 +98,7 @@ class PeerSession:
 
     def __init__(
         self,
-        stream: Stream,
+        stream: TlsStream,
         role: Role,
         local: LocalParty,
         certified_id: str,
@@ -110,9 +111,9 @@ class PeerSession:
     ) -> None:
         self.role = role
         self.stream = stream
-        self.certified_id = certified_id
+        self.node_id = certified_id
         self.serial = serial
-        """Of the peer's certificate, hexadecimal."""
+        """Serial number of the peer's certificate, hexadecimal."""
         self.issuer = issuer
         """Hash of the key that has issued it."""
         self.own_issuer = own_issuer
@@ -142,15 +143,30 @@ class PeerSession:
     @property
     def initiator_id(self) -> str:
         """The node that dialled."""
-        return self._local.node_id if self.role is Role.INITIATOR else self.certified_id
+        return self._local.node_id if self.role is Role.INITIATOR else self.node_id
 
-    @property
-    def node_id(self) -> str:
-        return self.certified_id
+    def describe(self) -> dict[str, Any]:
+        """The session as the API and ``novacron peers`` show it."""
+        link = self.statistics()
+        peer = self.peer
+        return {
+            "node_id": self.node_id,
+            "address": self.stream.peer_address,
+            "advertised": peer.address if peer is not None else None,
+            "role": str(self.role),
+            "state": str(self.machine.state),
+            "seconds": trio.current_time() - self.opened_at,
+            "round_trip_seconds": link.round_trip,
+            "round_trip_minimum_seconds": link.round_trip_minimum,
+            "jitter_seconds": link.jitter,
+            "loss": link.loss,
+            "clock_offset_seconds": link.clock_offset,
+            "pings": link.samples,
+        }
 
     @property
     def boot_id(self) -> str:
-        """Of the process at the other end; another one after each of the node's starts."""
+        """Identifies the peer's process; new after each start of that node."""
         return self.peer.boot_id if self.peer is not None else ""
 
     @property
@@ -205,15 +221,11 @@ class PeerSession:
             if self.role is Role.INITIATOR:
                 self._queue(machine.start())
             while self.peer is None and self.outcome is None:
-                data = None
-                with trio.move_on_at(machine.next_deadline()):
+                with trio.move_on_at(machine.next_deadline()) as wait:
                     await self._flush()
-                    data = await self._receive()
-                now = trio.current_time()
-                if data is None:
-                    self._take(machine.tick(now))
-                else:
-                    self._take(machine.receive(data, now) if data else machine.receive_eof())
+                    await self._receive()
+                if wait.cancelled_caught:
+                    self._take(machine.tick(trio.current_time()))
         except TlsError as exc:
             self._end(Failed(exc.reason, exc))
         except NetworkError as exc:
@@ -363,10 +375,11 @@ class PeerSession:
 
     # Bytes ---------------------------------------------------------------------------------
 
-    async def _receive(self) -> bytes:
+    async def _receive(self) -> None:
         data = await self.stream.receive_some()
         BYTES.inc("received", by=len(data))
-        return data
+        machine = self.machine
+        self._take(machine.receive(data, trio.current_time()) if data else machine.receive_eof())
 
     async def _read(self, nursery: trio.Nursery) -> None:
         try:
@@ -376,9 +389,7 @@ class PeerSession:
                 await self._wait_room()
                 if self.outcome is not None:
                     return
-                data = await self._receive()
-                now = trio.current_time()
-                self._take(self.machine.receive(data, now) if data else self.machine.receive_eof())
+                await self._receive()
         except NetworkError as exc:
             self._end(Failed("lost", exc))
 

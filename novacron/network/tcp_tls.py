@@ -3,6 +3,8 @@
 ``https_compatible`` is on: Trio then neither sends nor awaits TLS's own closing message. The
 protocol has its Goodbye for that, which also says why, and a session that ends without one counts
 as lost; a second farewell below it would only add a wait on the peer to every close.
+
+Nothing here has a deadline of its own: the caller has one around every wait.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from typing import Any, Final
 import trio
 
 from novacron._native import tcp
+from novacron.address import is_loopback, join_address
 from novacron.environment.listening import Listening, open_listening
 from novacron.environment.ports import Listener
 from novacron.errors import NativeError
@@ -26,7 +29,6 @@ from novacron.network.errors import (
     ConnectError,
     TlsError,
 )
-from novacron.network.transport import join_address
 from novacron.protocol.events import ConnectionLostError
 
 _CHUNK: Final = 16384
@@ -34,7 +36,7 @@ _CHUNK: Final = 16384
 _LINGER: Final = 1.0
 """Seconds that a close waits for the other end to have read what we said."""
 _LINGER_BYTES: Final = 262144
-"""What is read and thrown away meanwhile."""
+"""Bytes that are read and thrown away meanwhile."""
 
 _DER: Final = 2
 """What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
@@ -69,7 +71,7 @@ class _Tap:
         return self._outgoing.read() if self._outgoing is not None else b""
 
     def presented(self) -> tuple[bytes, ...]:
-        """What the peer has sent behind its own certificate; DER."""
+        """The certificates that the peer sent after its own; DER."""
         # Python 3.13 has this under a public name.
         inner: Any = self._tls if hasattr(self._tls, "get_unverified_chain") else None
         inner = inner or getattr(self._tls, "_sslobj", None)
@@ -81,7 +83,7 @@ class _Tap:
 
 
 class TlsStream:
-    """A :class:`~novacron.network.transport.Stream`; made by the listener and the dialer."""
+    """A connection to an authenticated peer. One task may send while another receives."""
 
     def __init__(
         self,
@@ -95,9 +97,11 @@ class TlsStream:
         self.peer_address = peer_address
         self.peer_certificate = certificate
         self.peer_chain = presented
+        """The certificates that the peer sent after its own; all are DER."""
         self.same_host = _on_one_host(stream.transport_stream.socket)
 
     def tcp_info(self) -> tcp.TcpInfo | None:
+        """The kernel's measurements; None if the stream is closed or the C extension is missing."""
         if self._closed:
             return None
         try:
@@ -106,6 +110,7 @@ class TlsStream:
             return None
 
     async def send_all(self, data: bytes) -> None:
+        """Raises ConnectionLostError."""
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
@@ -122,6 +127,7 @@ class TlsStream:
             )
 
     async def receive_some(self) -> bytes:
+        """Empty at the end. Raises ConnectionLostError, or TlsError if the peer refuses this node."""
         try:
             return bytes(await self._stream.receive_some(_CHUNK))
         except trio.ClosedResourceError as exc:
@@ -132,6 +138,7 @@ class TlsStream:
             raise _lost(exc) from exc
 
     async def aclose(self) -> None:
+        """Close within a second, so that sent data still arrives. Harmless when repeated."""
         if self._closed:
             return
         self._closed = True
@@ -149,7 +156,7 @@ def _on_one_host(connection: trio.socket.SocketType) -> bool:
         near, far = connection.getsockname()[0], connection.getpeername()[0]
     except OSError:
         return False
-    return bool(near == far or (near.startswith("127.") and far.startswith("127.")))
+    return bool(near == far or (is_loopback(near) and is_loopback(far)))
 
 
 async def _linger(transport: trio.SocketStream) -> None:
@@ -171,17 +178,17 @@ async def _linger(transport: trio.SocketStream) -> None:
 
 
 async def _handshake(
-    transport: trio.SocketStream, context: ssl.SSLContext, peer_address: str, *, server: bool
+    transport: trio.SocketStream, contexts: Contexts, peer_address: str, *, server: bool
 ) -> TlsStream:
     """Closes *transport* unless it returns."""
-    tap = _Tap(context)
-    stream: trio.SSLStream[trio.SocketStream] = trio.SSLStream(
-        transport,
-        tap,  # type: ignore[arg-type]
-        server_side=server,
-        https_compatible=True,
-    )
     try:
+        tap = _Tap(contexts())
+        stream: trio.SSLStream[trio.SocketStream] = trio.SSLStream(
+            transport,
+            tap,  # type: ignore[arg-type]
+            server_side=server,
+            https_compatible=True,
+        )
         try:
             await stream.do_handshake()
         except trio.BrokenResourceError as exc:
@@ -206,7 +213,7 @@ async def _handshake(
 
 
 class TlsIncoming:
-    """A :class:`~novacron.network.transport.Incoming`."""
+    """An accepted connection before its handshake."""
 
     def __init__(
         self, connection: trio.socket.SocketType, address: Any, contexts: Contexts
@@ -217,20 +224,16 @@ class TlsIncoming:
         self.peer_address = join_address(address[0], address[1])
 
     async def handshake(self) -> TlsStream:
-        try:
-            transport = trio.SocketStream(self._socket)
-            context = self._contexts()
-        except BaseException:
-            self._socket.close()
-            raise
-        return await _handshake(transport, context, self.peer_address, server=True)
+        """Authenticate both ends. Raises TlsError or ConnectionLostError, and closes the connection then."""
+        transport = trio.SocketStream(self._socket)
+        return await _handshake(transport, self._contexts, self.peer_address, server=True)
 
     def close(self) -> None:
         self._socket.close()
 
 
 class TlsListener:
-    """A :class:`~novacron.network.transport.Listener`; see :func:`open_tls_listener`."""
+    """The listener for peers; see :func:`open_tls_listener`."""
 
     def __init__(self, listening: Listening, contexts: Contexts) -> None:
         self._listening = listening
@@ -238,6 +241,7 @@ class TlsListener:
         self.address = listening.address
 
     async def accept(self) -> TlsIncoming:
+        """Raises AcceptExhaustedError, AcceptAbortedError, trio.ClosedResourceError."""
         try:
             connection, address = await self._listening.accept()
         except OSError as exc:
@@ -268,23 +272,19 @@ async def open_tls_listener(
 
 
 class TlsDialer:
-    """A :class:`~novacron.network.transport.Dialer`."""
+    """Connects to peers."""
 
     def __init__(self, contexts: Contexts) -> None:
         self._contexts = contexts
 
     async def dial(self, host: str, port: int) -> TlsStream:
+        """Connect and authenticate both ends. Raises ConnectError, TlsError, ConnectionLostError."""
         where = join_address(host, port)
         try:
             transport = await trio.open_tcp_stream(host, port)
         except OSError as exc:
             raise ConnectError(f"cannot connect to {where}", why=_connect_reason(exc)) from exc
-        try:
-            context = self._contexts()
-        except BaseException:
-            transport.socket.close()
-            raise
-        return await _handshake(transport, context, where, server=False)
+        return await _handshake(transport, self._contexts, where, server=False)
 
 
 def _connect_reason(exc: BaseException) -> str:

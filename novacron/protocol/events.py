@@ -36,6 +36,9 @@ class Measured(Record):
 class Closed(Record):
     """Both said Goodbye and nothing is open. Close the connection."""
 
+    def __bool__(self) -> bool:
+        return True  # a record without fields is an empty tuple
+
 
 class Failed(Record):
     """The session is over. ``reason`` is one short word for metrics; ``refused`` says that the

@@ -11,16 +11,16 @@ from pathlib import Path
 import pytest
 import trio
 
+from novacron.address import split_address
 from novacron.dwcp.amst.links.memory import MemoryWire
 from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.v1 import open_link
 from novacron.dwcp.amst.links.wire import HELLO_BYTES
 from novacron.dwcp.errors import LinkLostError
-from novacron.network.memory import memory_stream_pair
-from novacron.network.tcp_tls import TlsDialer, open_tls_listener
-from novacron.network.transport import Stream, split_address
+from novacron.network.tcp_tls import TlsDialer, TlsStream, open_tls_listener
 from tests.contracts.check_link import CASES, MAX_CHUNK, WINDOW, Case, Pair
 from tests.network.authority import Authority, Certificates, node_id
+from tests.network.memory import memory_stream_pair
 
 STREAMS = 4
 
@@ -28,7 +28,7 @@ Opener = Callable[[Path], AbstractAsyncContextManager[Pair]]
 
 
 @asynccontextmanager
-async def v1_links(near: Stream, far: Stream) -> AsyncIterator[Pair]:
+async def v1_links(near: TlsStream, far: TlsStream) -> AsyncIterator[Pair]:
     async with trio.open_nursery() as nursery:
         links = [
             await open_link(
@@ -66,7 +66,7 @@ async def v1_over_tls(directory: Path) -> AsyncIterator[Pair]:
     authority = Authority(directory)
     server, client = (Certificates(authority, node_id(number)) for number in (1, 2))
     listener = await open_tls_listener("127.0.0.1", 0, server.server_context)
-    accepted: list[Stream] = []
+    accepted: list[TlsStream] = []
 
     async def accept() -> None:
         accepted.append(await (await listener.accept()).handshake())
@@ -74,7 +74,7 @@ async def v1_over_tls(directory: Path) -> AsyncIterator[Pair]:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(accept)
         dialler = TlsDialer(client.client_context)
-        dialled = await dialler.dial(*split_address(listener.address, ""))
+        dialled = await dialler.dial(*split_address(listener.address))
     listener.close()
     async with v1_links(dialled, accepted[0]) as pair:
         yield pair

@@ -12,27 +12,27 @@ import pytest
 import trio
 import trio.testing
 
+from novacron.address import split_address
 from novacron.network.errors import ConnectError, TlsError
-from novacron.network.memory import MemoryNetwork
-from novacron.network.tcp_tls import TlsDialer, open_tls_listener
-from novacron.network.transport import Dialer, Listener, Stream, split_address
+from novacron.network.tcp_tls import TlsDialer, TlsListener, TlsStream, open_tls_listener
 from novacron.protocol.events import ConnectionLostError
 from tests.network.authority import Authority, Certificates, node_id
+from tests.network.memory import MemoryNetwork
 
 
 @dataclass
 class Ground:
     """A listener, a dialer it trusts and one it does not, and the certificates they show."""
 
-    listener: Listener
-    dialer: Dialer
-    stranger: Dialer
+    listener: TlsListener
+    dialer: TlsDialer
+    stranger: TlsDialer
     server_certificate: bytes
     client_certificate: bytes
 
-    async def connect(self, dialer: Dialer | None = None) -> tuple[Stream, Stream]:
+    async def connect(self, dialer: TlsDialer | None = None) -> tuple[TlsStream, TlsStream]:
         """The dialled and the accepted end."""
-        ends: dict[str, Stream] = {}
+        ends: dict[str, TlsStream] = {}
 
         async def accept() -> None:
             incoming = await self.listener.accept()
@@ -49,7 +49,7 @@ class Ground:
 
     @property
     def where(self) -> tuple[str, int]:
-        return split_address(self.listener.address, "")
+        return split_address(self.listener.address)
 
 
 @pytest.fixture(scope="module")
@@ -107,13 +107,13 @@ def open_ground(
     return opened
 
 
-async def close_both(*streams: Stream) -> None:
+async def close_both(*streams: TlsStream) -> None:
     async with trio.open_nursery() as nursery:
         for stream in streams:
             nursery.start_soon(stream.aclose)
 
 
-async def read_exactly(stream: Stream, count: int) -> bytes:
+async def read_exactly(stream: TlsStream, count: int) -> bytes:
     data = b""
     while len(data) < count:
         chunk = await stream.receive_some()
@@ -128,7 +128,7 @@ async def test_each_end_knows_the_others_certificate(open_ground: Callable[[], A
         assert near.peer_certificate == ground.server_certificate
         assert far.peer_certificate == ground.client_certificate
         assert near.peer_address == ground.listener.address
-        split_address(far.peer_address.replace(":0", ":1"), "")
+        split_address(far.peer_address.replace(":0", ":1"))
         assert near.same_host
         assert far.same_host
         await close_both(near, far)
@@ -162,11 +162,11 @@ async def test_bytes_arrive_whole_and_in_order_both_ways_at_once(
         pieces = [bytes([number % 256]) * (1 + number * 37 % 40_000) for number in range(60)]
         everything = b"".join(pieces)
 
-        async def send(stream: Stream) -> None:
+        async def send(stream: TlsStream) -> None:
             for piece in pieces:
                 await stream.send_all(piece)
 
-        async def check(stream: Stream) -> None:
+        async def check(stream: TlsStream) -> None:
             assert await read_exactly(stream, len(everything)) == everything
 
         async with trio.open_nursery() as nursery:

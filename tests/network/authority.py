@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from novacron.errors import RemoteProtocolError, SecurityError
-from novacron.network import distrust
+from novacron.security.errors import PeerRejectedError
 from novacron.security.pki.revocations import Revoked
 
 NODE_URI = "urn:novacron:node:"
@@ -148,7 +148,9 @@ class Certificates:
         (uri,) = names.value.get_values_for_type(x509.UniformResourceIdentifier)
         serial = f"{certificate.serial_number:x}"
         if (revoked := self.revocations.find(serial)) is not None:
-            raise distrust.revoked(uri.removeprefix(NODE_URI), serial, revoked)
+            error = PeerRejectedError("not served any more", why=f"{serial} {revoked}")
+            error.told = error.why
+            raise error
         return Identity(uri.removeprefix(NODE_URI), serial)
 
 

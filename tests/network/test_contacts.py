@@ -20,8 +20,9 @@ from novacron.network.errors import (
     PeerIsSelfError,
     PeerUnknownError,
 )
-from novacron.network.peers import SelfDialledError
+from novacron.network.members import Member, Members
 from novacron.network.registry import SessionRegistry
+from novacron.network.seeds import SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 from tests.network.conftest import MakeNode, until
@@ -64,7 +65,9 @@ class World:
         self.slow: trio.Event | None = None
         self.error: NovaCronError | None = None
         self.registry = SessionRegistry()
-        self.contacts = Contacts(OWN, self.registry, self.dial, self.serve)
+        self.contacts = Contacts(
+            Members(Member(OWN, "own", "", 0), self.registry), self.registry, self.dial, self.serve
+        )
 
     async def dial(self, host: str, port: int) -> PeerSession:
         address = f"{host}:{port}"

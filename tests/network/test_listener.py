@@ -11,12 +11,11 @@ import trio.testing
 
 from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError
 from novacron.network.listener import AcceptLoop
-from novacron.network.memory import MemoryIncoming, MemoryListener, MemoryNetwork
 from novacron.network.metrics import REFUSED
-from novacron.network.tcp_tls import TlsDialer
-from novacron.network.transport import Incoming
+from novacron.network.tcp_tls import TlsDialer, TlsIncoming
 from tests.network.authority import Certificates
 from tests.network.conftest import MakeNode, until
+from tests.network.memory import MemoryIncoming, MemoryListener, MemoryNetwork
 
 
 class Crowd:
@@ -34,7 +33,7 @@ class Crowd:
             max_per_host=max_per_host,
         )
 
-    async def handle(self, incoming: Incoming) -> None:
+    async def handle(self, incoming: TlsIncoming) -> None:
         name = incoming.peer_host
         self.inside.append(name)
         self.doors[name] = trio.Event()
@@ -120,7 +119,7 @@ async def test_a_handler_that_breaks_ends_its_connection_only(
 ) -> None:
     crowd = Crowd(1, 1)
 
-    async def handle(incoming: Incoming) -> None:
+    async def handle(incoming: TlsIncoming) -> None:
         incoming.close()
         raise KeyError("a bug")
 

@@ -59,7 +59,7 @@ async def test_a_node_that_is_removed_is_forgotten_by_all_until_it_is_started_ag
             # What somebody says who has not heard of it brings nobody back.
             members = second.network._members
             assert members is not None
-            members._note(members._removed[third.id])
+            members._merge(members._removed[third.id])
             assert names(second) == ["node-2", "node-1"]
             again = (await make_node(3, seeds=(first.address,)).start(nursery)).network._members
             assert again is not None
@@ -93,7 +93,7 @@ async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
                 node.view.boot_id = boot_id
                 await node.start(nursery)
                 await until(lambda: "node-2" in names(third))
-            await until(lambda: first.network._registry.is_disputed(node.id))
+            await until(lambda: node.id in first.network._registry.disputed)
             members = third.network._members
             assert members is not None
             await until(lambda: members._in_use)

@@ -13,14 +13,14 @@ import trio
 import trio.testing
 
 from novacron.errors import NetworkError
-from novacron.network.memory import MemoryStream, memory_stream_pair
 from novacron.network.session import QUEUE_FRAMES, PeerSession, RequestHandler
 from novacron.protocol.codes import GoodbyeReason, MisuseError
 from novacron.protocol.events import Closed, ConnectionLostError, Failed, SessionTimeoutError
-from novacron.protocol.messages import Ping, Request, encode
+from novacron.protocol.messages import Ping, Request, Response, encode
 from novacron.protocol.session import LocalParty, SessionMachine
 from novacron.protocol.states import Role
 from tests.network.authority import node_id
+from tests.network.memory import MemoryStream, memory_stream_pair
 
 A, B = node_id(10), node_id(11)
 
@@ -200,7 +200,7 @@ async def test_requests_that_come_with_the_handshake_are_answered(
         found: list[Any] = []
         while not found:
             events = machine.receive(await far.receive_some(), 0.0)
-            found = [event.response for event in events if hasattr(event, "response")]
+            found = [event for event in events if isinstance(event, Response)]
         assert found[0].body == b"early"
         nursery.cancel_scope.cancel()
 

@@ -14,7 +14,7 @@ from novacron.dwcp.amst.links import wire
 from novacron.dwcp.amst.links.v1 import V1Link, open_link
 from novacron.dwcp.amst.links.wire import Ack, Frame, FrameType
 from novacron.dwcp.link import Source, Target
-from novacron.network.memory import MemoryStream, memory_stream_pair
+from tests.network.memory import MemoryStream, memory_stream_pair
 
 CHUNK = 65536
 PATIENCE = 0.4

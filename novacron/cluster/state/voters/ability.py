@@ -9,8 +9,8 @@ import socket
 import subprocess
 from typing import Final
 
+from novacron.address import join_address, split_address
 from novacron.cluster.state.voters.process import missing
-from novacron.network.transport import join_address, split_address
 from novacron.record import Record
 from novacron.security import Security
 
@@ -61,7 +61,7 @@ class Abilities:
         except ValueError:
             if ":" not in self._address:
                 return self._address
-        return split_address(self._address, "network.advertise_address")[0]
+        return split_address(self._address)[0]
 
     def _against(self, host: str) -> str:
         """Why other voters would not talk to etcd at *host*; empty where they would."""

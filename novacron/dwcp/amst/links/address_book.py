@@ -11,10 +11,9 @@ import logging
 from pathlib import Path
 from typing import Final
 
+from novacron.address import split_address
 from novacron.durable import make_directory, write_durably
-from novacron.environment.ports import AddressInvalidError
 from novacron.network.session import PeerSession
-from novacron.network.transport import split_address
 from novacron.protocol.states import Role
 
 logger = logging.getLogger("novacron.dwcp")
@@ -79,6 +78,6 @@ def data_host(session: PeerSession) -> str:
     """The host to dial for data: that of the same address, or where the session comes from."""
     address = dialled_at(session) or session.stream.peer_address
     try:
-        return split_address(address, "network.advertise_address")[0]
-    except AddressInvalidError:
-        return split_address(session.stream.peer_address, "network.advertise_address")[0]
+        return split_address(address)[0]
+    except ValueError:
+        return split_address(session.stream.peer_address)[0]

@@ -16,8 +16,8 @@ from novacron.dwcp.amst.links.wire import LINK_ID_BYTES
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Link
 from novacron.errors import DwcpError, NovaCronError
-from novacron.network.tcp_tls import TlsDialer, TlsIncoming
-from novacron.network.transport import PeerIdentity, Stream
+from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
+from novacron.security import PeerIdentity
 
 CONNECT_TIMEOUT: Final = 15.0
 """Seconds for the connection of a link, after which the link is none."""
@@ -74,7 +74,7 @@ class V1Connections:
     async def accept(self, connection: trio.socket.SocketType, address: Any) -> None:
         """A connection that begins like TLS; closed unless it is that of a link that waits for it."""
         incoming = TlsIncoming(connection, address, self._certificates.server_context)
-        stream: Stream | None = None
+        stream: TlsStream | None = None
         why = "greeting_timeout"
         try:
             with trio.move_on_after(CONNECT_TIMEOUT):
@@ -92,7 +92,7 @@ class V1Connections:
         if why:
             CONNECTIONS_REFUSED.inc(why)
 
-    async def _join(self, stream: Stream) -> str:
+    async def _join(self, stream: TlsStream) -> str:
         size = len(PREAMBLE) + LINK_ID_BYTES
         said = b""
         while len(said) < size:
@@ -115,9 +115,9 @@ class V1Connections:
         await supervisor.open(stream, said[size:])
         return ""
 
-    async def _dial(self, host: str, port: int, link_id: bytes) -> Stream:
+    async def _dial(self, host: str, port: int, link_id: bytes) -> TlsStream:
         dialer = TlsDialer(self._certificates.client_context)
-        stream: Stream | None = None
+        stream: TlsStream | None = None
         welcome = b""
         try:
             with trio.move_on_after(CONNECT_TIMEOUT) as scope:
@@ -134,7 +134,7 @@ class V1Connections:
             raise LinkLostError("the link was lost", why=why)
         return stream
 
-    async def _check(self, stream: Stream, peer: str) -> None:
+    async def _check(self, stream: TlsStream, peer: str) -> None:
         found = await trio.to_thread.run_sync(
             self._certificates.identify, stream.peer_certificate, stream.peer_chain
         )
@@ -175,7 +175,7 @@ class V1Supervisor:
     def over(self) -> bool:
         return self._over.is_set()
 
-    async def open(self, stream: Stream, received: bytes = b"") -> None:
+    async def open(self, stream: TlsStream, received: bytes = b"") -> None:
         """Give it its connection, which is closed with the link."""
         agreement = self.agreement
         self._link = await v1.open_link(

@@ -27,7 +27,7 @@ does not: at 30 s, this is 8 KiB/s."""
 
 
 class ByteStream(Protocol):
-    """What a link runs on; see :class:`novacron.network.transport.Stream`."""
+    """What a link runs on; see :class:`novacron.network.tcp_tls.TlsStream`."""
 
     async def send_all(self, data: bytes) -> None: ...
     async def receive_some(self) -> bytes: ...

@@ -21,8 +21,8 @@ from novacron.dwcp.amst.links.v1_objects import ReceivingObject
 from novacron.dwcp.amst.links.wire import Ack, AckKind, FrameType
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
-from novacron.network.memory import memory_stream_pair
 from tests.dwcp.amst.v1_peer import CHUNK, PATIENCE, Peer, opened, receive, send
+from tests.network.memory import memory_stream_pair
 
 
 @pytest.fixture(autouse=True)

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.network.authorization import guarded
 from novacron.network.errors import PeerForbiddenError
-from novacron.network.guard import guarded
 from novacron.security import Role, Rule
 from novacron.security.access.policy import RULES
 from novacron.security.errors import AuditUnavailableError

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from novacron.component import HealthDepth, HealthState
-from novacron.network import disputes
+from novacron.network import id_conflicts
 from novacron.network.errors import NodeIdInUseError, RequestFailedError
 from novacron.network.session import PeerSession
 from tests.network.conftest import MakeNode, Node, until
@@ -20,7 +20,7 @@ def methods_of_the_tests(
 ) -> None:
     peer_methods("echo")
     # A busy machine may keep a node that runs from answering for long.
-    monkeypatch.setattr(disputes, "ANSWER_WITHIN", 60)
+    monkeypatch.setattr(id_conflicts, "ANSWER_WITHIN", 60)
 
 
 async def echo(session: PeerSession, body: bytes) -> bytes:
@@ -93,7 +93,7 @@ async def test_a_restored_node_takes_the_place_of_a_dead_one(
     make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whose session looks well still, as after a power cut: nobody has closed the connection."""
-    monkeypatch.setattr(disputes, "ANSWER_WITHIN", 2)
+    monkeypatch.setattr(id_conflicts, "ANSWER_WITHIN", 2)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             dead = await make_node(2).start(nursery)

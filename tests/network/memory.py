@@ -1,4 +1,4 @@
-"""The transport seam in memory, for tests: no sockets, no TLS, the same failures."""
+"""A stand-in for :mod:`novacron.network.tcp_tls`: no sockets, no TLS, the same failures."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Callable
 import trio
 
 from novacron._native.tcp import TcpInfo
+from novacron.address import join_address
 from novacron.network.errors import ConnectError, TlsError
-from novacron.network.transport import join_address
 from novacron.protocol.events import ConnectionLostError
 
 Refusal = Callable[[bytes], str]

@@ -1,4 +1,4 @@
-"""What a peer's request passes on its way to a handler: whether, and what is recorded."""
+"""Checks each request of a peer against the rules of the role ``node``, and records it in the audit log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OUTCOME_TIMEOUT: Final = 2.0
 """Seconds to record how a change ended, also when the session has ended meanwhile."""
 
 _STRANGERS: Final = frozenset({"untrusted", "expired", "no_certificate"})
-"""Why TLS itself has turned somebody away, for what he showed or did not."""
+"""Failures of TLS that are about the caller's certificate."""
 
 DENIED = Counter("novacron_peer_requests_denied_total", "Requests of peers that were denied.")
 
@@ -53,17 +53,8 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
         if not decision.allowed:
             DENIED.inc()
             error = PeerForbiddenError(f"{method} is denied", why=decision.why)
-            try:
-                await audit.append_denied(
-                    method,
-                    f"node:{session.node_id}",
-                    method,
-                    session.stream.peer_address,
-                    {"reason": error.code, "why": decision.why},
-                )
-            except NovaCronError as exc:
-                # It is denied either way.
-                logger.error("a denied request of a peer is not in the audit log: %s", exc)
+            actor = f"node:{session.node_id}"
+            await _record_denial(audit, method, actor, method, session.stream.peer_address, error)
             raise error
         if not rule.changes:
             return await handler(session, body)
@@ -83,23 +74,20 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
     return answer
 
 
-def is_rejection(error: NovaCronError) -> bool:
-    """Whether a handshake failed with *error* because of who called, and not of how."""
-    if isinstance(error, TlsError):
-        return error.reason in _STRANGERS
-    return isinstance(error, SecurityError)
-
-
 async def record_rejection(audit: AuditLog, address: str, error: NovaCronError) -> None:
-    """Put on record that whoever called from *address* was let in no session, and why."""
+    """Record a handshake that failed with *error*, if the caller's identity was the reason."""
+    if isinstance(error, SecurityError) or (
+        isinstance(error, TlsError) and error.reason in _STRANGERS
+    ):
+        await _record_denial(audit, "peer.session", "anonymous", "session", address, error)
+
+
+async def _record_denial(
+    audit: AuditLog, action: str, actor: str, target: str, source: str, error: NovaCronError
+) -> None:
     try:
-        await audit.append_denied(
-            "peer.session",
-            "anonymous",
-            "session",
-            address,
-            {"reason": error.code, "why": error.why},
-        )
+        details = {"reason": error.code, "why": error.why}
+        await audit.append_denied(action, actor, target, source, details)
     except NovaCronError as exc:
-        # It has no session either way.
-        logger.error("a rejected peer is not in the audit log: %s", exc)
+        # It is denied either way.
+        logger.error("a denied request of a peer is not in the audit log: %s", exc)

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import trio
 
+from novacron.address import join_address
 from novacron.errors import NovaCronError
 from novacron.network.metrics import SEED_CONNECTED, SEED_ROUND_TRIP
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
-from novacron.network.transport import join_address
 from novacron.retry import Backoff, RetryPolicy
 
 logger = logging.getLogger("novacron.network")
@@ -26,8 +26,7 @@ SEED_RETRY: Final = RetryPolicy(
 a minute, so that it comes back at all before somebody looks."""
 
 Dial = Callable[[str, int], Awaitable[PeerSession]]
-"""Connects, does both handshakes, and has the session served by a task of its own: not by the
-seed's, because a node that stops ceases to dial before it lets its sessions finish."""
+"""Connects to a host and port, and does both handshakes."""
 
 
 class SeedState(enum.StrEnum):
@@ -44,7 +43,10 @@ class SelfDialledError(Exception):
 
 
 class Seed:
-    """Keeps a session to one configured address, whichever side dialled it."""
+    """Keeps a session to one configured address, whichever side dialled it.
+
+    *dial* has another task serve the session: a node that stops ends its dialling before its sessions.
+    """
 
     def __init__(
         self,
@@ -101,7 +103,7 @@ class Seed:
                 self.node_id = session.node_id
                 self._connected(session)
                 await session.ended.wait()
-                if self._registry.is_disputed(session.node_id):
+                if session.node_id in self._registry.disputed:
                     # The other one of that id is not the node at this address.
                     self.node_id = None
                 # A session refused as a duplicate ends at once, the other one goes on.
@@ -137,8 +139,7 @@ class Seed:
         delay = self._backoff.next_delay(trio.current_time())
         self.state = SeedState.WAITING
         self._next_attempt = trio.current_time() + delay
-        deadline = self._next_attempt
-        with trio.move_on_at(deadline):
+        with trio.move_on_at(self._next_attempt):
             while self._session() is None:
                 await self._registry.wait_changed()
 

@@ -1,4 +1,4 @@
-"""Two nodes under one id: whoever meets both tells them apart, and tells them.
+"""Detects two nodes that run under one id, and warns both.
 
 A node that was started again comes back under its id while its former session may still look well,
 after a power cut for one. So the sessions are asked: a process that runs answers a ping. Where two
@@ -59,7 +59,9 @@ class Disputes:
                 if any(session.outcome is not None for session in holders):
                     await _all_removed(registry, holders)
                     continue
-                if registry.dispute(node_id):
+                if node_id not in registry.disputed:
+                    registry.disputed.add(node_id)
+                    registry.wake()
                     logger.error(
                         "node id %s is in use at %s: nothing is sent to either. Stop the copy, or run "
                         "`novacron identity new` there",
@@ -75,7 +77,9 @@ class Disputes:
                         await registry.wait_changed()
         finally:
             self._watched.discard(node_id)
-            if registry.settle(node_id):
+            registry.wake()
+            if node_id in registry.disputed:
+                registry.disputed.remove(node_id)
                 logger.info("node id %s is one node's again", node_id, extra={"peer": node_id})
 
 
@@ -100,7 +104,7 @@ async def _tell(session: PeerSession, address: str) -> None:
 
 
 class Claims:
-    """Where this node's own id is in use as well, as it has met or was told of lately."""
+    """The addresses at which this node's own id was lately found or reported to be in use as well."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id

@@ -12,8 +12,8 @@ import trio
 import trio.testing
 
 from novacron.network.errors import ConnectError
-from novacron.network.peers import SEED_RETRY, Seed, SelfDialledError
 from novacron.network.registry import SessionRegistry
+from novacron.network.seeds import SEED_RETRY, Seed, SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 from tests.network.authority import node_id
