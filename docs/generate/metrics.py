@@ -12,7 +12,6 @@ from pathlib import Path
 
 import novacron
 from novacron import observe
-from novacron.monitoring.series import NODE_METRICS
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/metrics.md"
@@ -52,7 +51,7 @@ def metrics() -> dict[str, tuple[str, str, tuple[str, ...]]]:
         # Programs, commands and migration scripts are not part of a running node.
         if not module.name.endswith(".__main__") and not OUTSIDE.search(module.name):
             importlib.import_module(module.name)
-    found: dict[str, tuple[str, str, tuple[str, ...]]] = dict(NODE_METRICS)
+    found: dict[str, tuple[str, str, tuple[str, ...]]] = {}
     for family in observe.collect():
         if not family.name.startswith("novacron_test_"):
             found[family.name] = (family.kind, family.help, family.label_names)

@@ -35,8 +35,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database import Database
 from novacron.dwcp import Dwcp
 from novacron.environment import Environment, Identity
-from novacron.environment.listening import open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, open_listening
 from novacron.errors import DatabaseError
 from novacron.http import HttpServer, Limits
 from novacron.monitoring import Monitoring
@@ -118,7 +117,7 @@ class Api(ReloadableComponent, ObservableComponent):
 
         Raises:
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: see
-            :func:`~novacron.environment.listening.open_listening`.
+            :func:`~novacron.environment.ports.open_listening`.
           PolicyError: an operation declares no role; the release is broken.
         """
         settings = self._settings

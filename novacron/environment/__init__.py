@@ -1,4 +1,4 @@
-"""What machine this is, which node lives on it, and whether it is enough."""
+"""The host of a node: detected facts, the node's identity, the check of resources, listening ports."""
 
 from __future__ import annotations
 

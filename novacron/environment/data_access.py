@@ -1,4 +1,4 @@
-"""Whether the data directory can be written, and if not, what an operator should know."""
+"""Checks that the data directory is writable, and explains why it is not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The environment component: asks all probes at once, and never makes anybody wait for it."""
+"""The environment component: probes the host in the background, and keeps the network mode."""
 
 from __future__ import annotations
 
@@ -22,12 +22,11 @@ from novacron.component import (
 )
 from novacron.config.schema import DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
-from novacron.environment.fact import PENDING, Fact, FactUnknownError, Probe, Value
-from novacron.environment.inquiry import Inquirer
+from novacron.environment.fact import PENDING, Fact, FactUnknownError, Probe, Prober, Value
 from novacron.environment.machine import Machine
 from novacron.environment.path import PathMeasure
 from novacron.environment.probes import PROBES
-from novacron.environment.probes.interfaces import fastest_bps
+from novacron.environment.probes.network import fastest_bps
 
 if TYPE_CHECKING:
     from novacron.environment.modes.track import Mode, PathMode
@@ -45,14 +44,14 @@ nothing that anybody waits for."""
 
 
 class Environment(ObservableComponent):
-    """What machine and network this is.
+    """Facts about the host, and the mode of its network.
 
-    ``initialize`` starts the probes and returns: :meth:`facts` says what is known so far, and who
-    needs all of it calls :meth:`wait_facts`. A probe that fails or is late leaves its fact
+    ``initialize`` starts the probes and returns: :meth:`facts` says what is known so far, and
+    :meth:`wait_facts` waits for the rest. A probe that fails or is late leaves its fact
     ``unknown`` with the reason; there is never a guess in its place.
 
-    The network's mode comes from the paths to other nodes. Who measures those tells
-    :meth:`observe_path`; until somebody does, the mode is what the devices suggest, and says so.
+    The network's mode comes from the paths to other nodes. DWCP measures those and calls
+    :meth:`observe_path`; until it does, the mode is what the devices suggest, and says so.
     """
 
     name: ClassVar[str] = "environment"
@@ -73,7 +72,7 @@ class Environment(ObservableComponent):
         self._machine = Machine(data_directory=str(data_directory.root))
         self._facts: dict[str, Fact] = {}
         # Outlives a restart, because it knows what still hangs.
-        self._inquirer = Inquirer(self._machine, settings.probe_timeout)
+        self._prober = Prober(self._machine, settings.probe_timeout)
         self._nursery: trio.Nursery | None = None
         self._told_native = False
         # Outlives a restart as well: the paths did not change by it.
@@ -90,15 +89,7 @@ class Environment(ObservableComponent):
 
     def facts(self) -> Mapping[str, JsonObject]:
         """Every fact as far as it is known: ``{"state", "value", "reason", "took_ms"}`` by name."""
-        return {name: fact.as_json() for name, fact in self._facts.items()}
-
-    def fact(self, name: str) -> Fact:
-        """One fact.
-
-        Raises:
-          KeyError: no probe has that name.
-        """
-        return self._facts[name]
+        return {name: fact._asdict() for name, fact in self._facts.items()}
 
     async def wait_facts(self) -> Mapping[str, JsonObject]:
         """:meth:`facts` when none is pending any more; takes ``resources.probe_timeout`` at most.
@@ -133,7 +124,7 @@ class Environment(ObservableComponent):
 
     def modes(self) -> ModeChanges:
         """To iterate over with ``async for``: the mode as it is, then each time it is another one,
-        in name or in being measured. Nothing piles up for who is slow, and nothing is to be closed."""
+        in name or in being measured. Nothing piles up for a slow reader, and nothing is to be closed."""
         from novacron.environment.modes.watch import ModeChanges
 
         return ModeChanges(self._modes())
@@ -164,10 +155,8 @@ class Environment(ObservableComponent):
 
     def mode_report(self) -> JsonObject:
         """The node's mode, every path with its measures and scores, and the latest switches."""
-        watch = self._modes()
-        self._tell_devices(watch)
-        watch.review()
-        return watch.as_json()
+        self.review_modes()
+        return self._modes().as_json()
 
     def rdma_present(self) -> bool | None:
         """Whether this node has an RDMA device; None where that is not known."""
@@ -217,7 +206,7 @@ class Environment(ObservableComponent):
         states = [fact.state for fact in self._facts.values()]
         return {
             "facts": {state: states.count(state) for state in ("known", "unknown", "pending")},
-            "hanging": self._inquirer.hanging,
+            "hanging": sorted(self._prober.hanging),
             "took_ms": {
                 name: fact.took_ms for name, fact in self._facts.items() if fact.took_ms is not None
             },
@@ -246,24 +235,16 @@ class Environment(ObservableComponent):
     def _start_round(self) -> None:
         nursery = self._running()
         self._round = trio.Event()
-        nursery.start_soon(self._ask_all, self._round)
+        nursery.start_soon(self._probe_all, self._round)
 
-    async def _ask_all(self, done: trio.Event) -> None:
+    async def _probe_all(self, done: trio.Event) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._ask, [probe for probe in self.probes if not probe.patient])
-            nursery.start_soon(self._ask_late, [probe for probe in self.probes if probe.patient])
-        self._log_unknown()
+            quick = [probe for probe in self.probes if not probe.patient]
+            nursery.start_soon(self._prober.run, quick, self._facts)
+            if patient := [probe for probe in self.probes if probe.patient]:
+                await self._wait_started()
+                await self._prober.run(patient, self._facts)
         done.set()
-
-    async def _ask_late(self, probes: list[Probe]) -> None:
-        if probes:
-            await self._wait_started()
-            await self._ask(probes)
-
-    async def _ask(self, probes: list[Probe]) -> None:
-        await self._inquirer.ask(probes, self._facts.__setitem__)
-
-    def _log_unknown(self) -> None:
         for name, fact in self._facts.items():
             if fact.state == "unknown":
                 logger.info(

@@ -1,7 +1,8 @@
-"""What a host's size is called, and what it lacks. Pure: numbers in, answers out."""
+"""Grades a host by its CPUs, memory, disk and network, and lists what is below the minimum."""
 
 from __future__ import annotations
 
+from novacron.config.schema import ResourcesSettings
 from novacron.record import Record
 from novacron.units import GIB
 
@@ -20,19 +21,13 @@ bought to the letter of the table would be refused."""
 
 
 class Measured(Record):
-    """What a node may use of its host; None where it could not be found out."""
+    """The resources that the node may use; None where unknown."""
 
     cpus: float | None = None
     """After affinity and cgroup quota, so perhaps 1.5."""
     memory_bytes: int | None = None
     disk_bytes: int | None = None
     network_bps: int | None = None
-
-
-class Minimum(Record):
-    cpus: int
-    memory_bytes: int
-    disk_bytes: int
 
 
 class Shortfall(Record):
@@ -55,15 +50,17 @@ def classify(measured: Measured) -> dict[str, str]:
     return {"host": CLASSES[min(known)] if known else "unknown", **named}
 
 
-def shortfalls(measured: Measured, minimum: Minimum) -> list[Shortfall]:
+def shortfalls(measured: Measured, minimum: ResourcesSettings) -> list[Shortfall]:
     """Where the host has less than the minimum, beyond :data:`ALLOWANCE`. What was not measured is
     not held against it."""
     found = []
-    if measured.cpus is not None and measured.cpus < minimum.cpus:
-        found.append(Shortfall("resources.min_cpus", f"{measured.cpus:g} CPUs of {minimum.cpus}"))
+    if measured.cpus is not None and measured.cpus < minimum.min_cpus:
+        found.append(
+            Shortfall("resources.min_cpus", f"{measured.cpus:g} CPUs of {minimum.min_cpus}")
+        )
     for key, what, have, need in (
-        ("resources.min_memory_bytes", "memory", measured.memory_bytes, minimum.memory_bytes),
-        ("resources.min_disk_bytes", "disk", measured.disk_bytes, minimum.disk_bytes),
+        ("resources.min_memory_bytes", "memory", measured.memory_bytes, minimum.min_memory_bytes),
+        ("resources.min_disk_bytes", "disk", measured.disk_bytes, minimum.min_disk_bytes),
     ):
         if have is not None and have < need * (1 - ALLOWANCE):
             found.append(Shortfall(key, f"{size(have)} of {size(need)} {what}"))

@@ -1,4 +1,4 @@
-"""Which node this is: a UUID made or adopted once and kept in the data directory.
+"""The node's identity: a UUID made or adopted once and kept in the data directory.
 
 A hostname changes, is cloned and is shared; a stored UUID does not. So the identity is never
 guessed: a damaged file stops the boot and stays as it is, because a node that comes back under
@@ -14,7 +14,6 @@ import os
 import re
 import socket
 import time
-from pathlib import Path
 from typing import ClassVar
 
 import trio
@@ -103,7 +102,7 @@ class Identity(Component):
     def __init__(self, settings: SystemSettings, data_directory: DataDirectory) -> None:
         self._configured = settings.node_id
         self.node_name = settings.name or socket.gethostname()
-        """What people call the node. It need not be its own alone, as the id is."""
+        """The name for people. Unlike the id, it need not be unique."""
         self._data_directory = data_directory
         self._node_id: NodeId | None = None
 
@@ -145,7 +144,7 @@ class Identity(Component):
         return NodeId(self._configured) if self._configured else None
 
     def _establish(self) -> NodeId:
-        return self._stored() or self._found()
+        return self._stored() or self._create()
 
     def _stored(self) -> NodeId | None:
         path = self._data_directory.identity
@@ -178,7 +177,9 @@ class Identity(Component):
 
     def _check_new(self) -> None:
         """Raises IdentityMissingError: without an identity, and not a new node either."""
-        if self._configured is None and (traces := self._traces()):
+        # Only a node that got past this component leaves a database behind.
+        traces = self._data_directory.database / "novacron.db"
+        if self._configured is None and traces.exists():
             raise IdentityMissingError(
                 f"there is no {self._data_directory.identity}",
                 why=f"a node has lived in this data directory ({traces} is there), "
@@ -188,7 +189,7 @@ class Identity(Component):
                 key="system.node_id",
             )
 
-    def _found(self) -> NodeId:
+    def _create(self) -> NodeId:
         self._check_new()
         path = self._data_directory.identity
         node_id = NodeId(self._configured or new_node_id())
@@ -202,11 +203,6 @@ class Identity(Component):
             extra={"node_id": node_id, "adopted": self._configured is not None},
         )
         return node_id
-
-    def _traces(self) -> Path | None:
-        """What only a node that got past this component leaves behind."""
-        path = self._data_directory.database / "novacron.db"
-        return path if path.exists() else None
 
 
 def new_node_id() -> str:

@@ -1,4 +1,4 @@
-"""Where probes read: the machine's files under one root, so that a test can lay out another."""
+"""Reads the host's files for the probes, below a root that a test can replace."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""What was measured of the way to one peer; numbers and nothing else, so that every layer may read
-them: mode detection here, path classes and pacing in :mod:`novacron.dwcp.acp`."""
+"""The measurements of the network path to one peer, which mode detection and pacing both read."""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Whether the node's listeners will get their ports, and who has them if not.
+"""Listening ports: opens them, checks early in a boot that they are free, and names the process in the way.
 
-The check is a bind that is undone. Somebody may still take a port between the check and the real
-bind; the listener then reports the same, only later, after work that a failed boot has to undo.
+A name may stand for several addresses, as ``localhost`` does for 127.0.0.1 and ::1. A client may dial any
+of them, so a listener binds them all.
+
+The early check is a bind that is undone. If another process takes the port after it, the listener reports
+the same error later, after work that a failed boot has to undo.
 """
 
 from __future__ import annotations
@@ -9,10 +12,14 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import select
 import socket
-from collections.abc import Iterable, Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
 
+import trio
+
+from novacron.address import join_address
 from novacron.environment.machine import Machine
 from novacron.errors import (
     ConflictError,
@@ -58,6 +65,140 @@ class AddressInvalidError(NetworkError, InvalidError):
     """The text is no address, or not one that can be listened on."""
 
     code = "network.address_invalid"
+
+
+BACKLOG: Final = 4096
+"""Connections the kernel completes for us before we accept them. Past it a client waits a second
+and more before it tries again. Linux caps it at net.core.somaxconn, which is 4096."""
+
+_TRIES: Final = 8
+"""Attempts to find a port that is free on several addresses."""
+
+
+class Listening:
+    """Made by :func:`open_listening`; its sockets accept as one."""
+
+    def __init__(self, sockets: Sequence[socket.socket]) -> None:
+        for one in sockets:
+            one.listen(BACKLOG)
+        self._sockets = list(sockets)
+        self._ready = select.epoll() if len(self._sockets) > 1 else None
+        for one in self._sockets:
+            one.setblocking(False)
+            if self._ready is not None:
+                self._ready.register(one, select.EPOLLIN)
+        self.host: str = sockets[0].getsockname()[0]
+        self.port: int = sockets[0].getsockname()[1]
+
+    @property
+    def address(self) -> str:
+        """``host:port`` as bound, the first of several; an IPv6 host in brackets."""
+        return join_address(self.host, self.port)
+
+    @property
+    def filenos(self) -> list[int]:
+        return [one.fileno() for one in self._sockets]
+
+    async def accept(self) -> tuple[trio.socket.SocketType, Any]:
+        """The next connection, and where it comes from.
+
+        Raises:
+          trio.ClosedResourceError: the listener was closed.
+          OSError: a connection was gone again, or nothing is left to hold one.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        while self._sockets:
+            for position, one in enumerate(self._sockets):
+                with contextlib.suppress(BlockingIOError):
+                    connection, address = one.accept()
+                    # The socket that was just served comes last the next time.
+                    self._sockets.append(self._sockets.pop(position))
+                    await trio.lowlevel.cancel_shielded_checkpoint()
+                    return trio.socket.from_stdlib_socket(connection), address
+            await trio.lowlevel.wait_readable(self._ready or self._sockets[0])
+        raise trio.ClosedResourceError
+
+    def close(self) -> None:
+        """Stop listening; connections that wait are refused. Harmless when repeated."""
+        for one in (self._ready, *self._sockets):
+            if one is not None:
+                trio.lowlevel.notify_closing(one)
+                one.close()
+        self._ready, self._sockets = None, []
+
+
+async def open_listening(asked: Listener, *, again: int = 0, both: bool = False) -> Listening:
+    """Bind and listen; the caller closes it. Port 0 takes a free one, the same on each address.
+
+    Args:
+      again: The port that port 0 got the last time. It is preferred, so that clients still find the
+        listener after a restart.
+      both: Whether an IPv6 wildcard takes IPv4 connections as well.
+
+    Raises:
+      PortTakenError, PortDeniedError: about the port.
+      AddressUnavailableError, AddressInvalidError: about the address.
+    """
+    try:
+        try:
+            # A numeric address needs no name server, and so no thread.
+            found = _resolve(asked.address or None, socket.AI_NUMERICHOST)
+        except socket.gaierror:
+            found = await trio.socket.getaddrinfo(asked.address, 0, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as exc:
+        raise _lookup_error(asked, exc) from exc
+    # A port may be free on one address and taken on another.
+    for port in [asked.port] if asked.port else [again] + [0] * _TRIES:
+        try:
+            with contextlib.ExitStack() as stack:
+                listening = Listening(_bind_all(found, port, stack, both=both))
+                stack.pop_all()
+                return listening
+        except OSError as exc:
+            failure = exc
+    raise await trio.to_thread.run_sync(_bind_error, asked, failure, Machine()) from failure
+
+
+def _resolve(host: str | None, flags: int = 0) -> Sequence[Any]:
+    # As bytes where possible: text makes Python import IDNA.
+    name = host.encode() if host and host.isascii() else host
+    return socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE | flags)
+
+
+def _bind_all(
+    found: Sequence[Any], port: int, stack: contextlib.ExitStack, *, both: bool = False
+) -> list[socket.socket]:
+    """A bound socket for each address that ``getaddrinfo`` has *found*; *stack* closes them."""
+    places = dict.fromkeys((family, place) for family, _, _, _, place in found)
+    sockets = []
+    for family, (host, _, *rest) in places:
+        try:
+            one = _bind(family, (host, port, *rest), both and len(places) == 1)
+        except OSError as exc:
+            if exc.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+                raise
+            absent = exc  # a name with an IPv6 address on a host without IPv6: one is enough
+        else:
+            sockets.append(stack.enter_context(one))
+            port = one.getsockname()[1]
+    if not sockets:
+        raise absent
+    return sockets
+
+
+def _bind(family: int, address: tuple[Any, ...], both: bool) -> socket.socket:
+    one = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        # Connections of the last run in TIME_WAIT must not keep a restart from binding; on Linux
+        # this does not let two listeners share the port.
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6 and not both:
+            one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        one.bind(address)
+    except BaseException:
+        one.close()
+        raise
+    return one
 
 
 class Holder(Record):
@@ -131,81 +272,24 @@ def check_ports(listeners: Iterable[Listener], machine: Machine) -> None:
         )
 
 
-def listen(
-    family: int, address: tuple[Any, ...], *, backlog: int, again: int = 0, both: bool = False
-) -> socket.socket:
-    """A socket that listens on *address*, as ``getaddrinfo`` gave it; the caller closes it.
-
-    Args:
-      again: The port that port 0 got the last time, 0 for none. Taken once more unless somebody
-        else has it now: whoever was told the address still finds it after a restart.
-      both: Whether an IPv6 wildcard takes IPv4 connections as well.
-
-    Raises:
-      OSError: for :func:`bind_error` to explain.
-    """
-    host, port, *rest = address
-    if again and not port:
-        with contextlib.suppress(OSError):
-            return _listen(family, (host, again, *rest), backlog, both)
-    return _listen(family, address, backlog, both)
-
-
-def _listen(family: int, address: tuple[Any, ...], backlog: int, both: bool) -> socket.socket:
-    listening = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
-    try:
-        # Connections of the last run in TIME_WAIT must not keep a restart from binding; on Linux
-        # this does not let two listeners share the port.
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6 and not both:
-            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        listening.bind(address)
-        listening.listen(backlog)
-    except BaseException:
-        listening.close()
-        raise
-    return listening
-
-
 def _try_bind(listener: Listener, machine: Machine) -> None:
-    _, address, port = listener
     try:
-        # As bytes, where it can be: a text has Python import IDNA.
-        host = address.encode() if address.isascii() else address
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        found = _resolve(listener.address)
     except (OSError, UnicodeError) as exc:
-        raise lookup_error(listener, exc) from exc
-    bound, refused = False, None
-    for family, kind, protocol, _, place in found:
-        try:
-            _bind(family, kind, protocol, place)
-        except OSError as exc:
-            if exc.errno == errno.EADDRINUSE and _is_ours(port, machine):
-                bound = True
-            elif exc.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
-                refused = exc  # a name with an IPv6 address on a host without IPv6: one is enough
-            else:
-                raise bind_error(listener, exc, machine) from exc
-        else:
-            bound = True
-    if refused is not None and not bound:
-        raise bind_error(listener, refused, machine) from refused
+        raise _lookup_error(listener, exc) from exc
+    try:
+        with contextlib.ExitStack() as stack:
+            _bind_all(found, listener.port, stack)
+    except OSError as exc:
+        if exc.errno != errno.EADDRINUSE or not _is_ours(listener.port, machine):
+            raise _bind_error(listener, exc, machine) from exc
 
 
-def _bind(family: int, kind: int, protocol: int, place: tuple[object, ...]) -> None:
-    with socket.socket(family, kind, protocol) as attempt:
-        # As the real listeners do: sockets of an earlier run in TIME_WAIT are not in the way.
-        attempt.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6:
-            attempt.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        attempt.bind(place)
-
-
-def lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
+def _lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
     """The error for a listen address whose look-up ended in *exc*."""
     section, address, port = listener
     return AddressInvalidError(
-        f"cannot listen on {_shown(address, port)}",
+        f"cannot listen on {join_address(address, port)}",
         why=f"{address!r} is neither an address nor a name that can be looked up ({exc})",
         remedy=f"set {section}.listen_address to an address of this host, such as 127.0.0.1 "
         "or 0.0.0.0",
@@ -213,13 +297,11 @@ def lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
     )
 
 
-def bind_error(
-    listener: Listener, exc: OSError, machine: Machine
-) -> PortTakenError | PortDeniedError | AddressUnavailableError | AddressInvalidError:
-    """The error for *exc*, which the kernel answered to a bind or listen; the same whoever asked.
+def _bind_error(listener: Listener, exc: OSError, machine: Machine) -> NetworkError:
+    """The error for *exc*, which the kernel answered to a bind or listen.
     Blocks where the port is taken: all of ``/proc`` is searched for who has it."""
     section, address, port = listener
-    what = f"cannot listen on {_shown(address, port)}"
+    what = f"cannot listen on {join_address(address, port)}"
     if exc.errno == errno.EADDRINUSE:
         return PortTakenError(
             what,
@@ -269,7 +351,3 @@ def _described(found: list[Holder], port: int) -> str:
     if not found:
         return f"another process (as root, `ss -ltnp sport = :{port}` names it)"
     return ", ".join(f"pid {holder.pid} ({holder.name})" for holder in found)
-
-
-def _shown(address: str, port: int) -> str:
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"

@@ -1,4 +1,4 @@
-"""Whether this host is enough for a node: size, disk, ports."""
+"""The resources component: checks the host's size, the data directory's disk and the ports."""
 
 from __future__ import annotations
 
@@ -38,7 +38,6 @@ from novacron.environment.data_access import (
 from novacron.environment.detection import Environment
 from novacron.environment.host_class import (
     Measured,
-    Minimum,
     Shortfall,
     classify,
     shortfalls,
@@ -47,7 +46,8 @@ from novacron.environment.host_class import (
 from novacron.environment.identity import Identity
 from novacron.environment.machine import Machine
 from novacron.environment.ports import Listener, PortTakenError, check_ports
-from novacron.environment.probes import cgroup, cpu, disk, interfaces, memory
+from novacron.environment.probes import cgroup, hardware, storage
+from novacron.environment.probes.network import fastest_bps
 from novacron.errors import EnvironmentProbeError, InvalidError, NovaCronError
 from novacron.record import Record
 
@@ -61,7 +61,7 @@ class HostBelowMinimumError(EnvironmentProbeError, InvalidError):
 
 
 class Survey(Record):
-    """What one look at the host found."""
+    """The result of one measurement of the host."""
 
     measured: Measured
     reasons: Mapping[str, str]
@@ -70,7 +70,7 @@ class Survey(Record):
 
 
 END_OF_SHORTAGE = 1.1
-"""Times the least free space that must be there again, so that one that hovers is logged once."""
+"""A shortage ends at this multiple of the minimum, so that a disk near the limit is logged once."""
 
 NOT_SURVEYED = Survey(Measured(), {}, 0)
 
@@ -99,37 +99,26 @@ class Resources(ObservableComponent):
         self._settings = settings
         classes = configuration.settings.boot.criticality
         self._root = data_directory.root
-        self._listeners = (
+        self._listeners = [
             Listener("api", api.listen_address, api.port),
             Listener("network", network.listen_address, network.port),
-            # Metrics and data are dispensable: a port they do not get is told by their own component,
-            # which the node goes on without. Not so where somebody wrote that they are critical.
-            *(
-                listener
-                for name, listener in (
-                    (
-                        "monitoring",
-                        Listener("monitoring", monitoring.listen_address, monitoring.port),
-                    ),
-                    (
-                        "dwcp",
-                        Listener(
-                            "dwcp.amst",
-                            dwcp.amst.listen_address or network.listen_address,
-                            dwcp.amst.port,
-                        ),
-                    ),
-                )
-                if classes.get(name) == "critical"
-            ),
-        )
+        ]
+        # Unless they are configured as critical, the node goes on without metrics and data transfers,
+        # and their own components report a port that is taken.
+        if classes.get("monitoring") == "critical":
+            self._listeners.append(
+                Listener("monitoring", monitoring.listen_address, monitoring.port)
+            )
+        if classes.get("dwcp") == "critical":
+            address = dwcp.amst.listen_address or network.listen_address
+            self._listeners.append(Listener("dwcp.amst", address, dwcp.amst.port))
         self._view = view
         self._environment = environment
         self._machine = Machine(data_directory=str(data_directory.root))
         self._survey = NOT_SURVEYED
         self._missing: list[Shortfall] = []
         self._disk = HEALTHY
-        """What the last look at the disk found: the node looks twice a minute."""
+        """The result of the last check of the disk, which runs twice a minute."""
         self._short = False
 
     async def initialize(self, nursery: trio.Nursery) -> None:
@@ -147,13 +136,8 @@ class Resources(ObservableComponent):
 
     def _compare(self, found: Survey) -> None:
         self._survey = found
-        minimum = Minimum(
-            self._settings.min_cpus,
-            self._settings.min_memory_bytes,
-            self._settings.min_disk_bytes,
-        )
         self._missing = [
-            self._explained(missing) for missing in shortfalls(found.measured, minimum)
+            self._explained(missing) for missing in shortfalls(found.measured, self._settings)
         ]
 
     def preflight(self) -> None:
@@ -163,7 +147,7 @@ class Resources(ObservableComponent):
             with contextlib.suppress(PortTakenError):
                 check_ports([listener], self._machine)
         place = next(path for path in (self._root, *self._root.parents) if path.is_dir())
-        space = disk.measure(str(place))
+        space = storage.measure(str(place))
         self._check_free(place, space.free_bytes)
         self._compare(survey(self._machine, space))
         if self._missing and self.strict:
@@ -181,7 +165,7 @@ class Resources(ObservableComponent):
         with trio.move_on_after(deadline):
             try:
                 space = await trio.to_thread.run_sync(
-                    disk.measure, str(self._root), abandon_on_cancel=True
+                    storage.measure, str(self._root), abandon_on_cancel=True
                 )
             except OSError as exc:
                 return Health(HealthState.DEGRADED, f"the data directory's disk: {exc.strerror}")
@@ -220,7 +204,7 @@ class Resources(ObservableComponent):
     def _look(self) -> Survey:
         check_writable(self._root)
         try:
-            space = disk.measure(str(self._root))
+            space = storage.measure(str(self._root))
         except OSError as exc:
             raise data_directory_error("measure the data directory", self._root, exc) from exc
         self._check_free(self._root, space.free_bytes)
@@ -279,11 +263,11 @@ class Resources(ObservableComponent):
         fact = self._environment.facts().get("interfaces")
         if fact is None or fact["state"] != "known":
             return None
-        return interfaces.fastest_bps(fact["value"])
+        return fastest_bps(fact["value"])
 
 
-def survey(machine: Machine, space: disk.Space) -> Survey:
-    """What this process may use of *machine*: its own, narrowed by affinity and control groups."""
+def survey(machine: Machine, space: storage.Space) -> Survey:
+    """The resources of *machine* that this process may use, narrowed by affinity and control groups."""
     reasons: dict[str, str] = {}
     limit: cgroup.Limits | None = None
     try:
@@ -294,14 +278,14 @@ def survey(machine: Machine, space: disk.Space) -> Survey:
     cpus: float | None = None
     total: int | None = None
     if limit is not None:
-        cpus = float(cpu.usable())
+        cpus = float(hardware.usable_cpus())
         if cpus < (os.cpu_count() or 0):
             reasons["cpus"] = f"affinity leaves {cpus:g} of {os.cpu_count()}"
         if limit.cpus is not None and limit.cpus < cpus:
             cpus = limit.cpus
             reasons["cpus"] = "limited by the control group's CPU quota"
         try:
-            total = memory.total_bytes(machine)
+            total = hardware.memory(machine)["total_bytes"]
         except (OSError, NovaCronError) as exc:
             reasons["memory_bytes"] = str(exc)
         if total is not None and limit.memory_bytes is not None and limit.memory_bytes < total:

@@ -8,7 +8,6 @@ A client that opens with the preface of HTTP/2 is handed to :mod:`novacron.http.
 from __future__ import annotations
 
 import json
-import logging
 import time
 from functools import lru_cache
 from http import HTTPStatus
@@ -21,31 +20,19 @@ import h11
 import trio
 
 from novacron.http.asgi import Message, problem_document
-from novacron.http.stopping import Stopping
 
 if TYPE_CHECKING:
     import ssl
 
     from novacron.http.asgi import AsgiApp
     from novacron.http.http2 import Http2Connection
-    from novacron.http.server import Limits
+    from novacron.http.server import HttpServer
 
 READ = 64 * 1024
 CLOSING = 1.0
 """Seconds to take leave of a client by TLS."""
 KEEPALIVE = 20
 """Seconds between the kernel's probes of a quiet client of HTTP/2, whose streams may last for days."""
-_DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
-_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-
-
-class Shared:
-    """What all connections of one server have in common."""
-
-    def __init__(self, name: str, limits: Limits) -> None:
-        self.log = logging.getLogger(f"novacron.http.{name}")
-        self.limits = limits
-        self.stopping = Stopping()
 
 
 class Connection:
@@ -58,12 +45,12 @@ class Connection:
     def __init__(
         self,
         app: AsgiApp,
-        shared: Shared,
+        server: HttpServer,
         socket: trio.SocketStream,
         tls: ssl.SSLContext | None,
     ) -> None:
         self._app = app
-        self._shared = shared
+        self._server = server
         self._socket = socket
         self._tls = tls is not None
         self._stream: trio.abc.Stream = (
@@ -72,12 +59,12 @@ class Connection:
             else trio.SSLStream(socket, tls, server_side=True, https_compatible=True)
         )
         self._http = h11.Connection(
-            h11.SERVER, max_incomplete_event_size=shared.limits.max_head_bytes
+            h11.SERVER, max_incomplete_event_size=server.limits.max_head_bytes
         )
         self._idle: trio.CancelScope | None = None
         """Around the wait for a request's head."""
         self._head = b""
-        """Of an answer whose body has not begun: the two are written together."""
+        """The head of an answer whose body has not begun: the two are written together."""
         self._asked_for_head = False
         self._gone = False
         self._handed_over = False
@@ -88,7 +75,7 @@ class Connection:
 
     async def run(self) -> None:
         state: dict[str, Any] = {
-            "stopping": self._shared.stopping,
+            "stopping": self._server.stopping,
             "hand_over": self.hand_over,
         }
         try:
@@ -100,7 +87,7 @@ class Connection:
                 if (
                     request.method == b"PRI"
                     and request.http_version == b"2.0"
-                    and self._shared.limits.max_streams
+                    and self._server.limits.max_streams
                 ):
                     await self._speak_http2({**ends, "state": state})
                     return
@@ -139,13 +126,13 @@ class Connection:
         await trio.to_thread.run_sync(import_module, "novacron.http.http2")
         from novacron.http.http2 import PREFACE, Http2Connection
 
-        if self._shared.stopping.begun:
+        if self._server.stopping.begun:
             return
         self._socket.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
         for option in (TCP_KEEPIDLE, TCP_KEEPINTVL):
             self._socket.setsockopt(IPPROTO_TCP, option, KEEPALIVE)
         scope["scheme"] = "https" if self._tls else "http"
-        self._http2 = Http2Connection(self._app, self._shared, self._stream, scope)
+        self._http2 = Http2Connection(self._app, self._server, self._stream, scope)
         await self._http2.run(PREFACE.partition(b"SM")[0] + self._http.trailing_data[0])
 
     # --- Requests -------------------------------------------------------------------------------
@@ -156,9 +143,9 @@ class Connection:
         One deadline for the whole head stops a client that sends one byte a second.
         """
         event: Any = None
-        if self._shared.stopping.begun:
+        if self._server.stopping.begun:
             return None
-        with trio.move_on_after(self._shared.limits.head_timeout) as self._idle:
+        with trio.move_on_after(self._server.limits.head_timeout) as self._idle:
             try:
                 while (event := self._http.next_event()) is h11.NEED_DATA:
                     self._http.receive_data(await self._read())
@@ -190,7 +177,7 @@ class Connection:
         try:
             await self._app(scope, self._receive, self._send)
         except Exception:
-            self._shared.log.exception("a request was not answered")
+            self._server.log.exception("a request was not answered")
             status = 500
         else:
             status = self._fault.error_status_hint if self._fault else 500
@@ -254,9 +241,9 @@ class Connection:
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             if message["status"] == HTTPStatus.SWITCHING_PROTOCOLS:
-                return  # Whoever takes the connection over says so on it itself.
+                return  # The application that takes the connection over writes that answer.
             headers = [*message["headers"], (b"date", _date())]
-            if self._shared.stopping.begun:
+            if self._server.stopping.begun:
                 headers.append((b"connection", b"close"))
             response = h11.Response(status_code=message["status"], headers=headers)
             self._head = self._http.send(response) or b""
@@ -297,7 +284,7 @@ class Connection:
         has a deadline of its own."""
         if self._gone or not data:
             return
-        limit = trio.current_time() + self._shared.limits.write_timeout
+        limit = trio.current_time() + self._server.limits.write_timeout
         with trio.CancelScope(deadline=limit, shield=True) as scope:
             try:
                 await self._stream.send_all(data)
@@ -311,7 +298,7 @@ class Connection:
     async def _shake_hands(self, state: dict[str, Any]) -> bool:
         assert isinstance(self._stream, trio.SSLStream)
         try:
-            with trio.fail_after(self._shared.limits.handshake_timeout):
+            with trio.fail_after(self._server.limits.handshake_timeout):
                 await self._stream.do_handshake()
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             return False
@@ -332,8 +319,6 @@ def _date() -> bytes:
 
 @lru_cache(maxsize=1)
 def _date_of(second: int) -> bytes:
-    now = time.gmtime(second)
-    return (
-        f"{_DAYS[now.tm_wday]}, {now.tm_mday:02} {_MONTHS[now.tm_mon - 1]} {now.tm_year} "
-        f"{now.tm_hour:02}:{now.tm_min:02}:{now.tm_sec:02} GMT"
-    ).encode()
+    # asctime is in English whatever the locale, and email.utils is slow to import.
+    weekday, month, day, clock, year = time.asctime(time.gmtime(second)).split()
+    return f"{weekday}, {day:0>2} {month} {year} {clock} GMT".encode()

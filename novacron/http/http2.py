@@ -26,7 +26,7 @@ from novacron.rates import Buckets
 
 if TYPE_CHECKING:
     from novacron.http.asgi import AsgiApp, Headers, Message, Scope
-    from novacron.http.connection import Shared
+    from novacron.http.server import HttpServer
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME = 16 * 1024
@@ -74,7 +74,7 @@ class _Stream:
         self._connection.room.unpark_all()
 
     def take(self) -> bytes:
-        """What came of the body; the client may send as much again."""
+        """The body received so far; the client may send as much again."""
         body = bytes(self.body)
         if body:
             self.body.clear()
@@ -142,19 +142,19 @@ class _Stream:
 
 
 class Http2Connection:
-    """Args:
-    scope: What the scopes of all its requests have in common.
-    """
+    """One HTTP/2 connection. *scope* holds what the scopes of all its requests have in common."""
 
-    def __init__(self, app: AsgiApp, shared: Shared, stream: trio.abc.Stream, scope: Scope) -> None:
+    def __init__(
+        self, app: AsgiApp, server: HttpServer, stream: trio.abc.Stream, scope: Scope
+    ) -> None:
         self._app = app
-        self._shared = shared
+        self._server = server
         self._stream = stream
         self._scope = scope
-        self.limits = shared.limits
+        self.limits = server.limits
         self.h2 = H2Connection(_CONFIGURATION)
         self.room = trio.lowlevel.ParkingLot()
-        """Those who wait for a window, or for the socket."""
+        """Tasks that wait for a window, or for the socket."""
         self._streams: dict[int, _Stream] = {}
         self._unsent = bytearray()
         self._writer = trio.lowlevel.ParkingLot()
@@ -216,7 +216,7 @@ class Http2Connection:
         self._leaving = True
         self._writer.unpark_all()
 
-    # --- What comes -----------------------------------------------------------------------------
+    # --- Receiving ------------------------------------------------------------------------------
 
     def _take(self, data: bytes, nursery: trio.Nursery) -> bool:
         """Returns whether the connection goes on."""
@@ -294,7 +294,7 @@ class Http2Connection:
         except SlowReaderError:
             self._reset(stream.number, ErrorCodes.ENHANCE_YOUR_CALM)
         except Exception:
-            self._shared.log.exception("a request was not answered")
+            self._server.log.exception("a request was not answered")
         del self._streams[stream.number]
         if not stream.answered:
             self._reset(stream.number, ErrorCodes.INTERNAL_ERROR)
@@ -321,7 +321,7 @@ class Http2Connection:
             "state": {**self._scope["state"], "wanted": stream.wanted},
         }
 
-    # --- What goes ------------------------------------------------------------------------------
+    # --- Sending --------------------------------------------------------------------------------
 
     @property
     def full(self) -> bool:

@@ -5,17 +5,18 @@ from __future__ import annotations
 import errno
 import logging
 import ssl
+import weakref
 from typing import TYPE_CHECKING
 
 import trio
 
 from novacron import observe
-from novacron.environment.listening import Listening
+from novacron.environment.ports import Listening
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send
-    from novacron.http.connection import Connection, Shared
+    from novacron.http.connection import Connection
 
 log = logging.getLogger("novacron.http")
 access_log = logging.getLogger("novacron.http.access")
@@ -54,7 +55,7 @@ _EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 
 
 class Limits(Record):
-    """What one client, and all together, may take. Timeouts in seconds."""
+    """The limits of one listener. Timeouts in seconds."""
 
     max_connections: int = 1000
     """Past it new connections wait in the kernel's backlog."""
@@ -67,6 +68,27 @@ class Limits(Record):
     """Request line and headers: twice what nginx and Apache take by default."""
     max_streams: int = 0
     """Requests at once on a connection of HTTP/2; 0: the listener speaks none."""
+
+
+class Stopping:
+    """Ends long requests when the server stops. Each request finds it as ``scope["state"]["stopping"]``."""
+
+    def __init__(self) -> None:
+        self.begun = False
+        self._scopes: weakref.WeakSet[trio.CancelScope] = weakref.WeakSet()
+
+    def begin(self) -> None:
+        self.begun = True
+        for scope in self._scopes:
+            scope.cancel()
+
+    def interrupts(self) -> trio.CancelScope:
+        """A scope that is cancelled once the server stops, or at once if it does already."""
+        scope = trio.CancelScope()
+        self._scopes.add(scope)
+        if self.begun:
+            scope.cancel()
+        return scope
 
 
 class HttpServer:
@@ -85,9 +107,10 @@ class HttpServer:
     ) -> None:
         self.name = name
         self.app = app
-        self._limits = limits
+        self.limits = limits
         self._tls = tls
-        self._shared: Shared | None = None
+        self.log = log.getChild(name)
+        self.stopping = Stopping()
         self._listener: Listening | None = None
         self._accepting: trio.CancelScope | None = None
         self._live: set[Connection] = set()
@@ -108,25 +131,18 @@ class HttpServer:
         and closes *listener*. Started once it answers."""
         self._listener = listener
         try:
-            from novacron.http.connection import Shared
-
-            self._shared = Shared(self.name, self._limits)
+            prefetch()
             async with trio.open_nursery() as nursery:
                 with trio.CancelScope() as self._accepting:
                     task_status.started()
-                    await self._accept(listener, nursery, self._shared)
+                    await self._accept(listener, nursery)
         finally:
             listener.close()
 
-    async def _accept(
-        self,
-        listener: Listening,
-        nursery: trio.Nursery,
-        shared: Shared,
-    ) -> None:
+    async def _accept(self, listener: Listening, nursery: trio.Nursery) -> None:
         from novacron.http.connection import Connection
 
-        slots = trio.Semaphore(self._limits.max_connections)
+        slots = trio.Semaphore(self.limits.max_connections)
         while True:
             await slots.acquire()
             try:
@@ -145,7 +161,7 @@ class HttpServer:
                 # Descriptors come back when connections close, which the loop must get time for.
                 await trio.sleep(0.1)
                 continue
-            connection = Connection(self._answer, shared, trio.SocketStream(accepted), self._tls)
+            connection = Connection(self._answer, self, trio.SocketStream(accepted), self._tls)
             self._live.add(connection)
             if self._all_closed.is_set():
                 self._all_closed = trio.Event()
@@ -156,20 +172,10 @@ class HttpServer:
     async def _converse(self, connection: Connection, slots: trio.Semaphore) -> None:
         try:
             await connection.run()
-        except BaseException as exc:
+        except* Exception:
             # One connection's failure is not the server's; cancellation passes.
-            ours, other = (
-                exc.split(Exception)
-                if isinstance(exc, BaseExceptionGroup)
-                else (exc, None)
-                if isinstance(exc, Exception)
-                else (None, exc)
-            )
-            if ours is not None:
-                _failed.inc(self.name)
-                log.error("a connection failed", exc_info=ours, extra={"listener": self.name})
-            if other is not None:
-                raise other from None
+            _failed.inc(self.name)
+            log.exception("a connection failed", extra={"listener": self.name})
         finally:
             connection.abort()
             self._live.discard(connection)
@@ -227,25 +233,24 @@ class HttpServer:
 
         Cancel it to stop waiting; :meth:`abort` then ends what is left.
         """
-        if self._accepting is not None:
-            self._accepting.cancel()
-        if self._listener is not None:
-            # At once, so that a client is refused rather than left in a backlog nobody reads.
-            self._listener.close()
-        if self._shared is not None:
-            self._shared.stopping.begin()
+        self._stop_accepting()
+        self.stopping.begin()
         for connection in list(self._live):
             connection.stop()
         await self._all_closed.wait()
 
     def abort(self) -> None:
         """Close everything now, answered or not."""
+        self._stop_accepting()
+        for connection in list(self._live):
+            connection.abort()
+
+    def _stop_accepting(self) -> None:
         if self._accepting is not None:
             self._accepting.cancel()
         if self._listener is not None:
+            # At once, so that a client is refused rather than left in a backlog nobody reads.
             self._listener.close()
-        for connection in list(self._live):
-            connection.abort()
 
 
 def prefetch() -> None:

@@ -81,7 +81,7 @@ class WebSocket:
         """Switch the connection to WebSocket. It may last as long as it likes from here on."""
         wrap_server_stream = await trio.to_thread.run_sync(_library)
         key = find_header(self._scope["headers"], b"sec-websocket-key") or b""
-        # For whoever counts answers; the connection sends nothing of it.
+        # For the metrics and the access log; the connection sends nothing of it.
         await self._send({"type": "http.response.start", "status": 101, "headers": []})
         stream = self._stream = _HandedOver(
             _HEAD % key.strip(), *self._scope["state"]["hand_over"]()
@@ -235,7 +235,7 @@ class StoppingError(NetworkError, TransientError):
 
 
 def fault_of(scope: Scope) -> str | None:
-    """What is wrong with the request of *scope* as one to open a WebSocket; None: nothing."""
+    """Why the request of *scope* cannot open a WebSocket; None if it can."""
     headers = scope["headers"]
     if find_header(headers, b"sec-websocket-version") != b"13":
         return "Sec-WebSocket-Version is not 13"
@@ -350,7 +350,7 @@ def _lost(exc: Any) -> StreamLostError:
 
 
 def cause_of(exc: Exception) -> Exception:
-    """What went wrong, out of the groups that nurseries wrap it in."""
+    """The original exception, out of the groups that nurseries wrap it in."""
     while isinstance(exc, ExceptionGroup):
         known = exc.subgroup(NovaCronError)
         exc = (known or exc).exceptions[0]

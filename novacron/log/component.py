@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
+
+import trio
 
 from novacron.component import (
     Criticality,
@@ -20,9 +22,6 @@ from novacron.config.schema import SystemSettings
 from novacron.data_directory import DataDirectory
 from novacron.log import early, formatters
 from novacron.log.writer import LogWriter
-
-if TYPE_CHECKING:
-    import trio
 
 log = logging.getLogger("novacron.log")
 
@@ -71,8 +70,6 @@ class Logger(ReloadableComponent, ObservableComponent):
         if not self.settings.log_file:
             early.hand_over(lambda record: None)
             return
-        import trio
-
         token = trio.lowlevel.current_trio_token()
         opened = trio.Event()
 
@@ -106,8 +103,6 @@ class Logger(ReloadableComponent, ObservableComponent):
         if handler is not None:
             logging.getLogger().removeHandler(handler)
         if writer is not None:
-            import trio
-
             # The thread's own deadline is within stop_timeout: a hung disk costs that, no more.
             await trio.to_thread.run_sync(writer.close, self.stop_timeout / 2)
 

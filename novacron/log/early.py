@@ -19,13 +19,6 @@ from novacron.log.formatters import JsonFormatter, PlainFormatter, message_of
 MAX_EARLY = 1000
 """Records. A boot logs some dozens before its file opens; at level debug some hundreds."""
 
-_LEVELS = {
-    "debug": logging.DEBUG,
-    "info": logging.INFO,
-    "warning": logging.WARNING,
-    "error": logging.ERROR,
-}
-
 log = logging.getLogger("novacron.log")
 
 
@@ -70,7 +63,6 @@ class _State:
     stderr: StandardErrorHandler | None = None
     buffer: EarlyBuffer | None = None
     format: str = "plain"
-    hooks: tuple[Any, Any, Any] | None = None
 
 
 _state = _State()
@@ -106,7 +98,7 @@ def configure(level: str, format: str) -> None:
 
 def set_level(level: str) -> None:
     """Change the least severe level that is logged, at once and everywhere."""
-    number = _LEVELS[level]
+    number = logging.getLevelNamesMapping()[level.upper()]
     logging.getLogger("novacron").setLevel(number)
     logging.getLogger().setLevel(max(number, logging.WARNING))
     if _state.stderr is not None:
@@ -125,26 +117,8 @@ def hand_over(receive: Callable[[logging.LogRecord], None]) -> int:
     return buffer.lost
 
 
-def restore() -> None:
-    """Undo :func:`configure`: for a process that goes on after the node, such as a test's."""
-    root = logging.getLogger()
-    hand_over(lambda record: None)
-    if _state.stderr is not None:
-        root.removeHandler(_state.stderr)
-        _state.stderr = None
-    logging.getLogger("novacron").setLevel(logging.NOTSET)
-    root.setLevel(logging.WARNING)
-    if _state.hooks is not None:
-        logging.captureWarnings(False)
-        sys.excepthook, threading.excepthook, sys.unraisablehook = _state.hooks
-        _state.hooks = None
-
-
 def _capture() -> None:
     """Send warnings and errors nobody caught to the log."""
-    if _state.hooks is not None:
-        return
-    _state.hooks = (sys.excepthook, threading.excepthook, sys.unraisablehook)
     logging.captureWarnings(True)
     sys.excepthook = _uncaught
     threading.excepthook = _uncaught_in_thread

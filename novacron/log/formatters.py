@@ -30,11 +30,6 @@ def bind(**fields: str) -> None:
     _context.update(fields)
 
 
-def unbind(*names: str) -> None:
-    for name in names:
-        _context.pop(name, None)
-
-
 def timestamp(created: float) -> str:
     """*created*, seconds since the epoch, as RFC 3339 in UTC with milliseconds."""
     # Rounded down once: rounding the parts apart would now and then show the previous second.
@@ -52,7 +47,7 @@ def message_of(record: logging.LogRecord) -> str:
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
-    """What was given as ``extra``, and the current span: records are formatted where they are made."""
+    """The fields given as ``extra``, and the current span: records are formatted where they are made."""
     fields = {name: value for name, value in vars(record).items() if name not in _STANDARD}
     if span := spans.current():
         fields |= {"trace_id": span.trace_id.hex(), "span_id": span.id.hex()}
@@ -148,7 +143,7 @@ def _shortened(line: dict[str, Any]) -> dict[str, Any]:
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
 _CONTROLS[0x2028], _CONTROLS[0x2029] = "\\u2028", "\\u2029"
 _CONTROLS[10], _CONTROLS[13], _CONTROLS[9] = "\\n", "\\r", "\\t"
-"""What a peer sends may end up in a message: it must not clear the screen or forge a line."""
+"""A peer's text may end up in a message: it must not clear the screen or forge a line."""
 
 
 class PlainFormatter(logging.Formatter):

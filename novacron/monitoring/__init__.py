@@ -1,4 +1,4 @@
-"""What the node tells about itself: metrics, traces and alerts."""
+"""Exports metrics for Prometheus and traces for OpenTelemetry, and evaluates and sends alerts."""
 
 from __future__ import annotations
 

@@ -22,17 +22,10 @@ from novacron.component import (
 )
 from novacron.config.schema import MonitoringSettings
 from novacron.environment import Identity
-from novacron.environment.listening import open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpServer, Limits
 from novacron.http.asgi import Receive, Scope, Send, find_header, respond, respond_problem
-from novacron.monitoring.series import (
-    Series,
-    bounded,
-    node_series,
-    observed_series,
-    trio_series,
-)
+from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
 
 if TYPE_CHECKING:
@@ -78,7 +71,7 @@ _scrape_seconds = observe.Gauge(
 
 class Monitoring(ObservableComponent):
     """Serves the node's metrics in Prometheus text and OpenMetrics, without authentication: it
-    binds loopback unless told otherwise, and holds no secret."""
+    binds loopback unless told otherwise, and holds no secret. It serves on while the node drains."""
 
     name: ClassVar[str] = "monitoring"
     phase: ClassVar[Phase] = Phase.SERVICES
@@ -88,7 +81,6 @@ class Monitoring(ObservableComponent):
         self, network: Network, settings: MonitoringSettings, node: NodeView, identity: Identity
     ) -> None:
         self._identity = identity
-        self._network = network
         self._settings = settings
         self._node = node
         self._server: HttpServer | None = None
@@ -106,7 +98,7 @@ class Monitoring(ObservableComponent):
 
         Raises:
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: see
-            :func:`~novacron.environment.listening.open_listening`.
+            :func:`~novacron.environment.ports.open_listening`.
         """
         settings = self._settings
         listener = await open_listening(
@@ -140,10 +132,6 @@ class Monitoring(ObservableComponent):
     def statistics(self) -> Mapping[str, Any]:
         server = self._server
         return {"scrapes": self._scrapes, "connections": server.connections if server else 0}
-
-    async def drain(self) -> None:
-        # Metrics are how one watches a node drain: they go on until shutdown.
-        return
 
     async def shutdown(self) -> None:
         if self._server is not None:
@@ -194,7 +182,7 @@ class Monitoring(ObservableComponent):
         from novacron.monitoring.alerts.service import Alerting
 
         name = self._identity.node_name
-        return Alerting(self._settings, name, self._node.started_at, self._series)
+        return Alerting(self._settings, name, self._node.started_at, lambda: snapshot(self._node))
 
     async def _measure_lag(self) -> None:
         while True:
@@ -228,7 +216,7 @@ class Monitoring(ObservableComponent):
             # One at a time: scrapes that pile up would take all worker threads from the node.
             async with self._rendering:
                 text, content_type = await trio.to_thread.run_sync(
-                    _render, self._series(), accept, abandon_on_cancel=True
+                    _render, snapshot(self._node), accept, abandon_on_cancel=True
                 )
         if deadline.cancelled_caught:
             await respond_problem(
@@ -243,19 +231,6 @@ class Monitoring(ObservableComponent):
         self._scrapes += 1
         _scrape_seconds.set(trio.current_time() - started)
         await respond(send, 200, text, content_type.encode("latin-1"))
-
-    def _series(self) -> list[Series]:
-        """Everything there is to export, copied on the loop, where it changes."""
-        return bounded(
-            [
-                *node_series(self._node),
-                *trio_series(
-                    trio.lowlevel.current_statistics(),
-                    trio.to_thread.current_default_thread_limiter().statistics(),
-                ),
-                *observed_series(),
-            ]
-        )
 
 
 def _render(series: list[Series], accept: str) -> tuple[bytes, str]:

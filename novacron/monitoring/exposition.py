@@ -21,6 +21,7 @@ from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
 from novacron.monitoring.series import Series
+from novacron.observe import Histogram
 
 
 class _SeriesCollector(Collector):
@@ -47,19 +48,16 @@ def registry_of(series: Iterable[Series]) -> CollectorRegistry:
 
 
 def _family(series: Series) -> Metric:
-    labels = series.labels
-    if series.histograms is not None:
+    labels = series.label_names
+    if isinstance(series, Histogram):
         histogram = HistogramMetricFamily(series.name, series.help, labels=labels)
         bounds = [*(str(float(bound)) for bound in series.buckets), "+Inf"]
-        for key, (counts, total) in series.histograms.items():
+        for key, (counts, total) in series.values.items():
             cumulative = zip(bounds, map(float, accumulate(counts)), strict=True)
             histogram.add_metric(key, buckets=list(cumulative), sum_value=total)
         return histogram
-    family: CounterMetricFamily | GaugeMetricFamily
-    if series.kind == "counter":
-        family = CounterMetricFamily(series.name, series.help, labels=labels)
-    else:
-        family = GaugeMetricFamily(series.name, series.help, labels=labels)
+    kind = CounterMetricFamily if series.kind == "counter" else GaugeMetricFamily
+    family = kind(series.name, series.help, labels=labels)
     for key, value in series.values.items():
         family.add_metric(key, value)
     return family

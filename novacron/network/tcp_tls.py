@@ -20,8 +20,7 @@ import trio
 
 from novacron._native import tcp
 from novacron.address import is_loopback, join_address
-from novacron.environment.listening import Listening, open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, Listening, open_listening
 from novacron.errors import NativeError
 from novacron.network.errors import (
     AcceptAbortedError,
@@ -197,9 +196,9 @@ async def _handshake(
                 with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     await transport.send_all(alert)
                     await _linger(transport)
-            if isinstance(exc.__cause__, ssl.SSLEOFError) or not isinstance(
-                exc.__cause__, ssl.SSLError
-            ):
+            # Python 3.11.2 reports a dropped connection as an orderly end.
+            ended = isinstance(exc.__cause__, ssl.SSLEOFError | ssl.SSLZeroReturnError)
+            if ended or not isinstance(exc.__cause__, ssl.SSLError):
                 raise _lost(exc) from exc
             raise _tls_error(exc.__cause__) from exc
         certificate = stream.getpeercert(True)
@@ -266,7 +265,7 @@ async def open_tls_listener(
     host: str, port: int, contexts: Contexts, *, again: int = 0
 ) -> TlsListener:
     """Bind and listen; the caller closes what it gets. Raises as
-    :func:`~novacron.environment.listening.open_listening`; the keys are in ``network``."""
+    :func:`~novacron.environment.ports.open_listening`; the keys are in ``network``."""
     asked = Listener("network", host, port)
     return TlsListener(await open_listening(asked, again=again, both=True), contexts)
 

@@ -52,9 +52,8 @@ BLOCKING = {
     "asyncio.run",
 }
 IN_A_WORKER = "runs in a worker thread, as its caller's docstring says"
-NUMERIC = "the host is a number, so no name server is asked"
 ALLOWED_BLOCKING = {
-    ("novacron/environment/ports.py", "socket.getaddrinfo"): IN_A_WORKER,
+    ("novacron/environment/ports.py", "socket.getaddrinfo"): "numeric, or in a worker thread",
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/copies/sqlite_tables.py", "time.sleep"): "a command has no event loop",
     ("novacron/database/sqlite/opening.py", "time.sleep"): IN_A_WORKER,
@@ -64,7 +63,6 @@ ALLOWED_BLOCKING = {
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/environment/listening.py", "socket.getaddrinfo"): NUMERIC,
     ("novacron/cli/watching.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/reaching.py", "time.sleep"): "a command has no event loop",
     (

@@ -16,8 +16,7 @@ from novacron.component import HealthDepth, HealthState, NodeState
 from novacron.config.schema import DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Environment
-from novacron.environment.fact import FactUnknownError, Probe
-from novacron.environment.inquiry import GRACE
+from novacron.environment.fact import GRACE, FactUnknownError, Probe
 from novacron.environment.machine import Machine
 from novacron.environment.probes import PROBES
 from tests.environment.conftest import FakeView
@@ -109,7 +108,7 @@ async def test_twenty_hanging_probes_cost_one_deadline_and_delay_nobody(
         assert {fact["state"] for fact in environment.facts().values()} == {"pending"}
         await until(lambda: hang.entered == 1)
         mock_clock.jump(GRACE)
-        await until(lambda: hang.entered == 20 and environment.fact("good").state == "known")
+        await until(lambda: hang.entered == 20 and environment.facts()["good"]["state"] == "known")
         mock_clock.jump(2.1 - GRACE)
         facts = await environment.wait_facts()
     assert trio.current_time() - began == pytest.approx(2.1)
@@ -136,11 +135,11 @@ async def test_probes_that_answer_share_one_thread_and_what_waits_behind_a_slow_
     async with running(environment):
         await until(lambda: hang.entered == 1)
         assert threads["a"] == threads["b"]
-        assert environment.fact("a").state == environment.fact("b").state == "known"
-        assert environment.fact("c").state == environment.fact("d").state == "pending"
+        assert environment.facts()["a"]["state"] == environment.facts()["b"]["state"] == "known"
+        assert environment.facts()["c"]["state"] == environment.facts()["d"]["state"] == "pending"
         mock_clock.jump(GRACE)
-        await until(lambda: environment.fact("d").state == "known")
-        await until(lambda: environment.fact("c").state == "known")
+        await until(lambda: environment.facts()["d"]["state"] == "known")
+        await until(lambda: environment.facts()["c"]["state"] == "known")
         assert threads["a"] not in (threads["c"], threads["d"])
         hang.released.set()
         assert (await environment.wait_facts())["slow"]["value"] == "late"
@@ -156,7 +155,7 @@ async def test_a_late_answer_does_not_replace_unknown(
         await environment.wait_facts()
         hang.released.set()
         await until(lambda: not environment.statistics()["hanging"])
-        assert environment.fact("slow").state == "unknown"
+        assert environment.facts()["slow"]["state"] == "unknown"
 
 
 async def test_what_still_hangs_is_not_asked_again_and_once_it_ends_it_is(
@@ -265,10 +264,10 @@ async def test_patient_probes_wait_for_ready_and_for_whoever_asks(
         await wait_all_tasks_blocked()
         mock_clock.jump(5.0)
         await wait_all_tasks_blocked()
-        assert environment.fact("heavy").state == "pending"
+        assert environment.facts()["heavy"]["state"] == "pending"
         view.state = NodeState.READY
         mock_clock.jump(1.0)
-        await until(lambda: environment.fact("heavy").state == "known")
+        await until(lambda: environment.facts()["heavy"]["state"] == "known")
 
     view.state = NodeState.STARTING
     async with running(environment):
@@ -283,9 +282,9 @@ async def test_patience_ends_when_no_boot_lasts_that_long(
         await wait_all_tasks_blocked()
         mock_clock.jump(29.0)
         await wait_all_tasks_blocked()
-        assert environment.fact("heavy").state == "pending"
+        assert environment.facts()["heavy"]["state"] == "pending"
         mock_clock.jump(1.1)
-        await until(lambda: environment.fact("heavy").state == "known")
+        await until(lambda: environment.facts()["heavy"]["state"] == "known")
 
 
 async def test_a_component_that_does_not_run_says_so(make: Callable[..., Environment]) -> None:

@@ -4,17 +4,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from novacron.config.schema import ResourcesSettings
 from novacron.environment.host_class import (
     CLASSES,
     Measured,
-    Minimum,
     classify,
     shortfalls,
     size,
 )
 from novacron.units import GIB, MIB
 
-DEFAULT = Minimum(4, 8 * GIB, 100 * GIB)
+DEFAULT = ResourcesSettings(min_cpus=4, min_memory_bytes=8 * GIB, min_disk_bytes=100 * GIB)
 
 
 @pytest.mark.parametrize(

@@ -8,13 +8,13 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.environment.listening import open_listening
 from novacron.environment.ports import (
     AddressInvalidError,
     AddressUnavailableError,
     Listener,
     PortDeniedError,
     PortTakenError,
+    open_listening,
 )
 from novacron.errors import NetworkError
 

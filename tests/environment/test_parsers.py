@@ -16,11 +16,10 @@ from novacron.environment.probes.cgroup import (
     parse_limit,
     parse_membership,
 )
-from novacron.environment.probes.cpu import parse_cpu_list, parse_cpuinfo
-from novacron.environment.probes.interfaces import parse_count, parse_speed_bps
-from novacron.environment.probes.kernel import parse_os_release, parse_uptime
-from novacron.environment.probes.memory import parse_meminfo
-from novacron.environment.probes.mounts import Mount, mount_of, parse_mountinfo
+from novacron.environment.probes.hardware import parse_cpu_list, parse_cpuinfo, parse_meminfo
+from novacron.environment.probes.network import parse_count, parse_speed_bps
+from novacron.environment.probes.storage import Mount, mount_of, parse_mountinfo
+from novacron.environment.probes.system import parse_os_release, parse_uptime
 
 LENIENT: list[Callable[[str], object]] = [
     parse_cpuinfo,

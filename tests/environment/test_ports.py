@@ -133,9 +133,10 @@ def test_a_port_this_user_may_not_bind_is_refused(monkeypatch: pytest.MonkeyPatc
 def test_a_name_with_an_address_family_this_host_lacks_still_works(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def only_ipv4(family: int, *rest: object) -> None:
+    def only_ipv4(family: int, *rest: object) -> socket.socket:
         if family == socket.AF_INET6:
             raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+        return socket.socket(family)
 
     def both(*args: object, **options: object) -> list[object]:
         return [

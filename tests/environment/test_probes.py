@@ -10,19 +10,7 @@ import pytest
 from novacron._native.ffi import NativeDeniedError, NativeUnavailableError
 from novacron.environment.fact import FactUnknownError
 from novacron.environment.machine import Machine
-from novacron.environment.probes import (
-    PROBES,
-    addresses,
-    container,
-    cpu,
-    disk,
-    interfaces,
-    memory,
-    numa,
-    partitions,
-    rdma,
-    virtualisation,
-)
+from novacron.environment.probes import PROBES, hardware, network, storage, system
 from tests.environment.conftest import Tree
 
 
@@ -34,15 +22,15 @@ def test_this_machine_answers_in_json(probe: object) -> None:
 
 def test_the_figures_are_those_of_psutil() -> None:
     machine = Machine(data_directory="/")
-    assert memory.ask(machine)["total_bytes"] == psutil.virtual_memory().total
-    assert disk.ask(machine)["total_bytes"] == psutil.disk_usage("/").total
-    assert cpu.ask(machine)["online"] == psutil.cpu_count()
-    assert cpu.ask(machine)["usable"] == len(os.sched_getaffinity(0))
-    assert {entry["name"] for entry in interfaces.ask(machine)} == set(psutil.net_if_stats())
+    assert hardware.memory(machine)["total_bytes"] == psutil.virtual_memory().total
+    assert storage.disk(machine)["total_bytes"] == psutil.disk_usage("/").total
+    assert hardware.cpu(machine)["online"] == psutil.cpu_count()
+    assert hardware.cpu(machine)["usable"] == len(os.sched_getaffinity(0))
+    assert {entry["name"] for entry in network.interfaces(machine)} == set(psutil.net_if_stats())
 
 
 def test_loopback_has_its_address_and_no_speed() -> None:
-    found = addresses.ask(Machine())
+    found = network.addresses(Machine())
     assert "127.0.0.1" in [entry["address"] for entry in found["lo"]]
     assert all(
         entry["address"]
@@ -51,7 +39,7 @@ def test_loopback_has_its_address_and_no_speed() -> None:
         for entry in entries
         if entry["family"] == "ipv6"
     )
-    loopback = next(entry for entry in interfaces.ask(Machine()) if entry["name"] == "lo")
+    loopback = next(entry for entry in network.interfaces(Machine()) if entry["name"] == "lo")
     assert loopback["kind"] == "loopback"
     assert loopback["speed_bps"] is None
 
@@ -63,7 +51,7 @@ def test_a_partition_that_may_not_be_asked_does_not_hide_the_others(
         raise PermissionError(13, "Permission denied", path)
 
     monkeypatch.setattr(psutil, "disk_usage", refuse)
-    found = partitions.ask(Machine())["partitions"]
+    found = storage.partitions(Machine())["partitions"]
     assert all(entry["total_bytes"] is None for entry in found)
 
 
@@ -80,7 +68,7 @@ def test_an_interface_is_described_from_its_attributes(tree: Tree) -> None:
         tree.put(f"{base}/{name}", text + "\n")
     tree.link(f"{base}/device/driver", "../../../bus/pci/drivers/mlx5_core")
     tree.put("/sys/class/net/bonding_masters", "")
-    assert interfaces.ask(tree.machine) == [
+    assert network.interfaces(tree.machine) == [
         {
             "name": "eth7",
             "kind": "ethernet",
@@ -105,8 +93,8 @@ def test_the_fastest_link_is_one_that_is_up_and_says_its_speed() -> None:
         link("up", None),
         link("up", 10**12, "loopback"),
     ]
-    assert interfaces.fastest_bps(links) == 10**9
-    assert interfaces.fastest_bps([link("up", None)]) is None
+    assert network.fastest_bps(links) == 10**9
+    assert network.fastest_bps([link("up", None)]) is None
 
 
 def test_memory_nodes_have_their_cpus_and_memory(tree: Tree) -> None:
@@ -117,7 +105,7 @@ def test_memory_nodes_have_their_cpus_and_memory(tree: Tree) -> None:
             f"Node {node} MemTotal:       1024 kB\nNode {node} MemFree: 1 kB\n",
         )
     tree.put("/sys/devices/system/node/online", "0-1,10")
-    nodes = numa.ask(tree.machine)["nodes"]
+    nodes = hardware.numa(tree.machine)["nodes"]
     assert [node["node"] for node in nodes] == [0, 1, 10]
     assert [node["cpus"] for node in nodes] == [[0, 1], [2, 3], []]
     assert {node["memory_bytes"] for node in nodes} == {1024 * 1024}
@@ -126,13 +114,13 @@ def test_memory_nodes_have_their_cpus_and_memory(tree: Tree) -> None:
 def test_memory_without_a_total_is_unknown(tree: Tree) -> None:
     tree.put("/proc/meminfo", "MemFree: 1 kB\n")
     with pytest.raises(FactUnknownError, match="no MemTotal"):
-        memory.ask(tree.machine)
+        hardware.memory(tree.machine)
 
 
 def guess(
     *dmi: str, flag: bool | None = True, kind: str | None = None, dom0: bool = False, tree: str = ""
 ) -> str:
-    return virtualisation.classify(
+    return system.hypervisor_of(
         dmi=list(dmi),
         hypervisor_flag=flag,
         hypervisor_type=kind,
@@ -169,7 +157,7 @@ def test_a_guest_on_arm_is_one_without_a_flag_that_says_so(tree: Tree) -> None:
     tree.put("/proc/cpuinfo", "processor\t: 0\nFeatures\t: fp asimd aes\n")
     tree.put("/sys/class/dmi/id/sys_vendor", "Amazon EC2\n")
     tree.put("/sys/class/dmi/id/product_name", "c7g.large\n")
-    assert virtualisation.ask(tree.machine)["kind"] == "amazon"
+    assert system.virtualisation(tree.machine)["kind"] == "amazon"
 
 
 def contained(
@@ -178,7 +166,7 @@ def contained(
     release: str = "6.1.0-amd64",
     **variables: str,
 ) -> str:
-    return container.classify(
+    return system.container_of(
         manager=manager,
         marks=dict.fromkeys(marks, True),
         release=release,
@@ -203,7 +191,7 @@ def test_no_rdma_is_a_fact_with_its_reason(tree: Tree, monkeypatch: pytest.Monke
         raise NativeUnavailableError("there is no RDMA here", why="libibverbs lists no device")
 
     monkeypatch.setattr("novacron._native.verbs.devices", none)
-    assert rdma.ask(tree.machine) == {"devices": [], "why_none": "libibverbs lists no device"}
+    assert network.rdma(tree.machine) == {"devices": [], "why_none": "libibverbs lists no device"}
 
 
 def test_devices_in_the_kernel_that_cannot_be_used_are_not_reported_as_none(
@@ -215,7 +203,7 @@ def test_devices_in_the_kernel_that_cannot_be_used_are_not_reported_as_none(
     tree.put("/sys/class/infiniband/mlx5_0/node_type")
     monkeypatch.setattr("novacron._native.verbs.devices", none)
     with pytest.raises(FactUnknownError, match=r"mlx5_0.*not found.*Install libibverbs"):
-        rdma.ask(tree.machine)
+        network.rdma(tree.machine)
 
 
 def test_rdma_that_may_not_be_looked_at_is_unknown(
@@ -226,4 +214,4 @@ def test_rdma_that_may_not_be_looked_at_is_unknown(
 
     monkeypatch.setattr("novacron._native.verbs.devices", denied)
     with pytest.raises(NativeDeniedError):
-        rdma.ask(tree.machine)
+        network.rdma(tree.machine)

@@ -31,7 +31,7 @@ from novacron.environment.data_access import (
 )
 from novacron.environment.host_class import Measured
 from novacron.environment.ports import PortTakenError
-from novacron.environment.probes.disk import Space
+from novacron.environment.probes.storage import Space
 from novacron.environment.resources import HostBelowMinimumError, survey
 from novacron.errors import InvalidError
 from novacron.units import GIB, MIB
@@ -206,7 +206,7 @@ async def test_a_disk_that_cannot_be_measured_halts(
     def broken(path: str) -> Space:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(resources.disk, "measure", broken)
+    monkeypatch.setattr(resources.storage, "measure", broken)
     with pytest.raises(DataDirectoryBrokenError, match="Input/output error"):
         await boot_bare(make())
 
@@ -264,7 +264,9 @@ async def test_a_disk_that_fills_up_later_degrades_and_does_not_stop_the_node(
     component = make()
     await boot(component)
     assert (await component.health_check(HealthDepth.DEEP)).state is HealthState.HEALTHY
-    monkeypatch.setattr(resources.disk, "measure", lambda path: SPACE._replace(free_bytes=10 * MIB))
+    monkeypatch.setattr(
+        resources.storage, "measure", lambda path: SPACE._replace(free_bytes=10 * MIB)
+    )
     assert (await component.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY
     health = await component.health_check(HealthDepth.DEEP)
     assert health.state is HealthState.DEGRADED
@@ -276,7 +278,7 @@ async def test_a_disk_that_fills_up_later_degrades_and_does_not_stop_the_node(
     def broken(path: str) -> Space:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(resources.disk, "measure", broken)
+    monkeypatch.setattr(resources.storage, "measure", broken)
     assert "Input/output error" in (await component.health_check(HealthDepth.FULL)).message
 
 
@@ -289,7 +291,7 @@ async def test_a_full_disk_is_logged_when_it_begins_and_when_it_ends(
     caplog.clear()
     for free in (200, 99, 50, 105, 99, 111, 150):
         space = SPACE._replace(free_bytes=free * MIB)
-        monkeypatch.setattr(resources.disk, "measure", lambda path, space=space: space)
+        monkeypatch.setattr(resources.storage, "measure", lambda path, space=space: space)
         await component.health_check(HealthDepth.DEEP)
     begins, ends = caplog.messages
     assert begins.startswith("the disk is full: 99.0 MiB free")
@@ -307,7 +309,7 @@ def put_host(tree: Tree, memory_max: str = "max", cpu_max: str = "max 100000") -
 @pytest.fixture
 def sixteen_cpus(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     def usable(count: int) -> None:
-        monkeypatch.setattr(resources.cpu, "usable", lambda: count)
+        monkeypatch.setattr(resources.hardware, "usable_cpus", lambda: count)
         monkeypatch.setattr(resources.os, "cpu_count", lambda: 16)
 
     usable(16)

@@ -9,8 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from novacron import observe
-from novacron.environment.listening import open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpServer, Limits
 from novacron.http.asgi import Receive, Scope, Send, respond
 

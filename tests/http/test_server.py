@@ -8,8 +8,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from novacron.environment.listening import open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpServer, Limits
 from novacron.http.asgi import AsgiApp, Receive, Scope, Send, respond
 from novacron.http.connection import Connection

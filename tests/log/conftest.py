@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import logging
+import sys
+import threading
 from collections.abc import Iterator
 
 import pytest
 
-from novacron.log import early
-from novacron.log.formatters import unbind
+from novacron.log import early, formatters
 
 
 @pytest.fixture(autouse=True)
-def _logging_as_before() -> Iterator[None]:
-    root = logging.getLogger()
+def _logging_as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    root, state = logging.getLogger(), early._State()
     level = root.level
+    monkeypatch.setattr(early, "_state", state)
+    monkeypatch.setattr(formatters, "_context", {})
+    for module, hook in ((sys, "excepthook"), (sys, "unraisablehook"), (threading, "excepthook")):
+        monkeypatch.setattr(module, hook, getattr(module, hook))
     yield
-    early.restore()
+    for handler in (state.stderr, state.buffer):
+        root.removeHandler(handler)
     root.setLevel(level)
-    unbind("boot_id", "node_id")
+    logging.getLogger("novacron").setLevel(logging.NOTSET)
+    logging.captureWarnings(False)

@@ -7,7 +7,6 @@ import json
 import logging
 import subprocess
 import sys
-import threading
 import warnings
 
 import pytest
@@ -133,16 +132,6 @@ def test_a_reader_that_went_away_breaks_nothing(monkeypatch: pytest.MonkeyPatch)
     handed: list[str] = []
     early.hand_over(lambda record: handed.append(record.getMessage()))
     assert handed == ["into the void", "into nothing"]
-
-
-def test_restoring_leaves_logging_as_it_was(stderr: Captured) -> None:
-    root = logging.getLogger()
-    handlers, hooks = list(root.handlers), (sys.excepthook, threading.excepthook)
-    early.configure("info", "plain")
-    assert (sys.excepthook, threading.excepthook) != hooks
-    early.restore()
-    assert root.handlers == handlers
-    assert (sys.excepthook, threading.excepthook) == hooks
 
 
 def test_warnings_are_logged(stderr: Captured) -> None:

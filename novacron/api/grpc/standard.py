@@ -13,7 +13,7 @@ from novacron.api.grpc.messages import FILES, POOL
 from novacron.api.grpc.methods import SERVICE
 from novacron.api.rest.call import Disconnected
 from novacron.errors import NovaCronError
-from novacron.http.stopping import Stopping
+from novacron.http.server import Stopping
 
 SERVICES = [f"{file.package}.{one.name}" for file in FILES.values() for one in file.service]
 SMALL = 1024

@@ -14,7 +14,7 @@ from novacron.api.rest.problems import problem_of, status_of
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, respond, respond_problem
-from novacron.http.stopping import Stopping
+from novacron.http.server import Stopping
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:

@@ -1,39 +1,24 @@
-"""The questions a node asks its machine. Each module reads with small pure parsers and one ``ask``."""
+"""The probes: functions that each read one fact about the host, mostly from /proc and /sys."""
 
 from __future__ import annotations
 
 from novacron.environment.fact import Probe
-from novacron.environment.probes import (
-    addresses,
-    cgroup,
-    clock,
-    congestion,
-    container,
-    cpu,
-    disk,
-    interfaces,
-    kernel,
-    memory,
-    numa,
-    partitions,
-    rdma,
-    virtualisation,
-)
+from novacron.environment.probes import cgroup, hardware, network, storage, system
 
 PROBES = (
-    Probe("cpu", cpu.ask),
-    Probe("numa", numa.ask),
-    Probe("memory", memory.ask),
-    Probe("disk", disk.ask),
+    Probe("cpu", hardware.cpu),
+    Probe("numa", hardware.numa),
+    Probe("memory", hardware.memory),
+    Probe("disk", storage.disk),
     Probe("cgroup", cgroup.ask),
-    Probe("interfaces", interfaces.ask),
-    Probe("rdma", rdma.ask),
-    Probe("tcp_congestion", congestion.ask),
-    Probe("kernel", kernel.ask),
-    Probe("virtualisation", virtualisation.ask),
-    Probe("container", container.ask),
-    Probe("clock", clock.ask),
-    Probe("addresses", addresses.ask, patient=True),
-    Probe("partitions", partitions.ask, patient=True),
+    Probe("interfaces", network.interfaces),
+    Probe("rdma", network.rdma),
+    Probe("tcp_congestion", network.congestion),
+    Probe("kernel", system.kernel),
+    Probe("virtualisation", system.virtualisation),
+    Probe("container", system.container),
+    Probe("clock", system.clock),
+    Probe("addresses", network.addresses, patient=True),
+    Probe("partitions", storage.partitions, patient=True),
 )
 """In the order facts are shown. ``docs/reference/environment.md`` describes each."""

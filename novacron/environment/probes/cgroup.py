@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 from novacron.environment.fact import Value
 from novacron.environment.machine import Machine
-from novacron.environment.probes.cpu import parse_cpu_list
-from novacron.environment.probes.mounts import Mount, parse_mountinfo
+from novacron.environment.probes.hardware import parse_cpu_list
+from novacron.environment.probes.storage import Mount, parse_mountinfo
 from novacron.record import Record
 
 NO_LIMIT_BYTES = 2**62
@@ -22,7 +22,7 @@ depends on the page size; no host has half of that."""
 
 
 class Limits(Record):
-    """What the groups allow; None where they do not limit, or the controller is not there."""
+    """The effective limits; None where the groups do not limit, or the controller is not there."""
 
     cpus: float | None
     memory_bytes: int | None
@@ -153,14 +153,7 @@ def limits(machine: Machine) -> Limits:
 
 def ask(machine: Machine) -> Value:
     found = limits(machine)
-    return {
-        "versions": list(found.versions),
-        "path": found.path,
-        "cpus": found.cpus,
-        "memory_bytes": found.memory_bytes,
-        "pids": found.pids,
-        "cpuset": found.cpuset,
-    }
+    return found._asdict() | {"versions": list(found.versions)}
 
 
 def _groups(memberships: list[Membership], mounts: list[Mount]) -> Iterator[tuple[str, list[str]]]:

@@ -1,4 +1,4 @@
-"""Which alerts are pending, fire and are resolved, from samples and the time."""
+"""The life of an alert (pending, firing, resolved), computed from samples and the time."""
 
 from __future__ import annotations
 

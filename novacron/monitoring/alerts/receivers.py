@@ -19,11 +19,12 @@ from typing import ClassVar
 import trio
 
 from novacron import observe
+from novacron.address import split_address
 from novacron.component import JsonObject
 from novacron.config.schema import MonitoringSettings
 from novacron.errors import NovaCronError
 from novacron.log.formatters import timestamp
-from novacron.monitoring import posting
+from novacron.monitoring import delivery
 from novacron.monitoring.alerts.core import SEVERITIES, Alert
 from novacron.monitoring.alerts.promql import Labels
 
@@ -157,7 +158,7 @@ class Mail(Receiver):
 
     async def _send(self, alerts: Sequence[Alert]) -> None:
         server, key = self._settings.alerts.mail.server, "monitoring.alerts.mail.server"
-        await posting.deliver(partial(self._submit, alerts), str(server), key)
+        await delivery.deliver(partial(self._submit, alerts), str(server), key)
 
     def _message(self, alerts: Sequence[Alert]) -> EmailMessage:
         mail, message = self._settings.alerts.mail, EmailMessage()
@@ -178,16 +179,16 @@ class Mail(Receiver):
 
     def _submit(self, alerts: Sequence[Alert]) -> None:
         mail = self._settings.alerts.mail
-        host, _, port = str(mail.server).rpartition(":")
-        tls = None if mail.tls == "off" else posting.tls_context(self._settings.ca_certificate)
+        host, port = split_address(str(mail.server))
+        tls = None if mail.tls == "off" else delivery.tls_context(self._settings.ca_certificate)
         connect = partial(smtplib.SMTP_SSL, context=tls) if mail.tls == "implicit" else smtplib.SMTP
         try:
-            with connect(host.strip("[]"), int(port), self._node, timeout=posting.TIMEOUT) as smtp:
+            with connect(host, port, self._node, timeout=delivery.TIMEOUT) as smtp:
                 if mail.tls == "starttls":
                     smtp.starttls(context=tls)
                 if mail.user and mail.password:
                     key = "monitoring.alerts.mail.password"
-                    smtp.login(mail.user, posting.secret(mail.password, key))
+                    smtp.login(mail.user, delivery.secret(mail.password, key))
                 # No failure: the others would get the same mail again and again.
                 for address in smtp.send_message(self._message(alerts)):
                     log.warning("%s takes no mail for %s", mail.server, address)
@@ -200,7 +201,7 @@ class Mail(Receiver):
 
     def _refused(self, why: str, key: str) -> NovaCronError:
         what = f"cannot send to {self._settings.alerts.mail.server}"
-        return posting.DeliveryError(what, why=why, key=f"monitoring.alerts.mail.{key}")
+        return delivery.DeliveryError(what, why=why, key=f"monitoring.alerts.mail.{key}")
 
 
 def configured(settings: MonitoringSettings, node: str) -> list[Receiver]:
@@ -213,9 +214,11 @@ def configured(settings: MonitoringSettings, node: str) -> list[Receiver]:
     return found
 
 
-def _endpoint(settings: MonitoringSettings, url: str, key: str, path: str = "") -> posting.Endpoint:
+def _endpoint(
+    settings: MonitoringSettings, url: str, key: str, path: str = ""
+) -> delivery.Endpoint:
     login = getattr(settings.alerts, f"{key}_authorization")
-    return posting.Endpoint(url, f"monitoring.alerts.{key}", login, settings.ca_certificate, path)
+    return delivery.Endpoint(url, f"monitoring.alerts.{key}", login, settings.ca_certificate, path)
 
 
 def _headline(alert: Alert) -> str:

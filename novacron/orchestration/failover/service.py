@@ -10,7 +10,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.environment.machine import Machine as Host
-from novacron.environment.probes import virtualisation
+from novacron.environment.probes.system import virtualisation
 from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.fitness import unfenced
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
@@ -62,7 +62,7 @@ class FailoverService:
         """From here on no machine starts here that another node may have. Raises DatabaseError."""
         await self._hosted.open()
         await self._replication.open()
-        self._hypervisor = (await trio.to_thread.run_sync(virtualisation.ask, Host()))["kind"]
+        self._hypervisor = (await trio.to_thread.run_sync(virtualisation, Host()))["kind"]
         self._parts.power.deadline = self._deadline
         self._parts.tasks.before = self._before
         self._parts.agent.settled = self._settled

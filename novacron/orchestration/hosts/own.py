@@ -11,7 +11,7 @@ import trio
 from novacron import __version__
 from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
-from novacron.environment.probes import interfaces
+from novacron.environment.probes.network import fastest_bps, interfaces
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.neighbours import is_meant
 from novacron.orchestration.hosts.status import (
@@ -69,8 +69,8 @@ class OwnHost:
         parts = self._parts
         if self._processor is None:
             self._processor = processor(await trio.to_thread.run_sync(_CPUINFO.read_text))
-            found = await trio.to_thread.run_sync(interfaces.ask, Host())
-            self._network_bps = interfaces.fastest_bps(found) or 0
+            found = await trio.to_thread.run_sync(interfaces, Host())
+            self._network_bps = fastest_bps(found) or 0
         with trio.move_on_after(POOL_PATIENCE):
             async with trio.open_nursery() as nursery:
                 for pool in parts.pools.all():

@@ -17,7 +17,7 @@ from novacron.database.host_records import Remove
 from novacron.dwcp import guest_memory
 from novacron.dwcp.pba.flows import MoveFlow
 from novacron.environment.machine import Machine as Host
-from novacron.environment.probes.memory import ask as ask_memory
+from novacron.environment.probes.hardware import memory as ask_memory
 from novacron.errors import NovaCronError
 from novacron.orchestration.admission import Admission
 from novacron.orchestration.building import Building

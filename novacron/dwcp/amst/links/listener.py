@@ -22,8 +22,7 @@ from novacron.dwcp.amst.links.wire import (
     stream_id_of_hello,
 )
 from novacron.dwcp.errors import StreamDeniedError
-from novacron.environment.listening import Listening, open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, Listening, open_listening
 
 logger = logging.getLogger("novacron.dwcp")
 

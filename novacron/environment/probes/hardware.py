@@ -1,0 +1,139 @@
+"""Probes of CPUs, memory and NUMA nodes."""
+
+from __future__ import annotations
+
+import os
+
+from novacron.environment.fact import FactUnknownError, Value
+from novacron.environment.machine import Machine
+
+FLAGS = frozenset({"vmx", "svm", "hypervisor", "aes", "avx2", "avx512f", "sha_ni", "amx_tile"})
+"""The CPU flags that matter to a node: virtualisation, encryption, encoding, learning."""
+
+
+def parse_cpuinfo(text: str) -> dict[str, Value]:
+    """Model, physical cores, sockets and flags of ``/proc/cpuinfo``; None for what it lacks.
+
+    Other architectures than x86 name other fields, or none: nothing is required.
+    """
+    model: str | None = None
+    flags: set[str] = set()
+    cores: set[tuple[str, str]] = set()
+    sockets: set[str] = set()
+    socket = ""
+    for line in text.splitlines():
+        key, separator, value = line.partition(":")
+        key, value = key.strip().lower(), value.strip()
+        if not separator:
+            socket = ""
+        elif key == "model name" and model is None:
+            model = value
+        elif key == "physical id":
+            socket = value
+            sockets.add(value)
+        elif key == "core id":
+            cores.add((socket, value))
+        elif key in ("flags", "features") and not flags:
+            flags.update(value.split())
+    return {
+        "model": model,
+        "cores": len(cores) or None,
+        "sockets": len(sockets) or None,
+        "flags": sorted(flags & FLAGS),
+    }
+
+
+def parse_cpu_list(text: str) -> set[int]:
+    """CPU numbers of the kernel's list format, ``0-3,8,10-11``.
+
+    Raises:
+      ValueError: not such a list, or one of more CPUs than Linux can have.
+    """
+    cpus: set[int] = set()
+    for part in text.strip().split(","):
+        if not part.strip():
+            continue
+        first, separator, last = part.partition("-")
+        low = int(first)
+        high = int(last) if separator else low
+        # 8192 is the largest NR_CPUS a kernel is built with; the bound keeps a damaged file from
+        # filling the memory.
+        if not 0 <= low <= high < 65536:
+            raise ValueError(f"not a list of CPUs: {text!r}")
+        cpus.update(range(low, high + 1))
+    return cpus
+
+
+def usable_cpus() -> int:
+    """CPUs this process may run on, by affinity and cpuset (the kernel combines them)."""
+    return len(os.sched_getaffinity(0))
+
+
+def cpu(machine: Machine) -> Value:
+    """CPUs: how many there are, how many this process may use, what they can do."""
+    info = parse_cpuinfo(machine.read("/proc/cpuinfo"))
+    online = machine.read_if_there("/sys/devices/system/cpu/online")
+    count = len(parse_cpu_list(online)) if online else os.cpu_count()
+    if not count:
+        raise FactUnknownError("the kernel does not say how many CPUs there are")
+    return {"online": count, "usable": usable_cpus(), **info}
+
+
+def parse_meminfo(text: str) -> dict[str, int]:
+    """Fields of ``/proc/meminfo``: bytes where it says kB, else plain counts.
+
+    Lines that have another shape are passed over: the file grows with the kernel.
+    """
+    fields: dict[str, int] = {}
+    for line in text.splitlines():
+        key, separator, rest = line.partition(":")
+        words = rest.split()
+        if not separator or not words or not (words[0].isascii() and words[0].isdigit()):
+            continue
+        if len(words[0]) > 18:
+            continue
+        fields[key.strip()] = int(words[0]) * (1024 if words[1:2] == ["kB"] else 1)
+    return fields
+
+
+def memory(machine: Machine) -> Value:
+    """Memory and huge pages, from ``/proc/meminfo``."""
+    fields = parse_meminfo(machine.read("/proc/meminfo"))
+    if not fields.get("MemTotal"):
+        raise FactUnknownError("/proc/meminfo has no MemTotal")
+    return {
+        "total_bytes": fields["MemTotal"],
+        "available_bytes": fields.get("MemAvailable"),
+        "swap_total_bytes": fields.get("SwapTotal"),
+        "swap_free_bytes": fields.get("SwapFree"),
+        "huge_page_bytes": fields.get("Hugepagesize"),
+        "huge_pages_total": fields.get("HugePages_Total"),
+        "huge_pages_free": fields.get("HugePages_Free"),
+    }
+
+
+NODES = "/sys/devices/system/node"
+
+
+def numa(machine: Machine) -> Value:
+    """Memory nodes and the CPUs beside them."""
+    nodes = []
+    for name in machine.list(NODES):
+        if not name.startswith("node") or not name[4:].isdigit():
+            continue
+        cpus = machine.read_if_there(f"{NODES}/{name}/cpulist")
+        meminfo = machine.read_if_there(f"{NODES}/{name}/meminfo")
+        nodes.append(
+            {
+                "node": int(name[4:]),
+                "cpus": sorted(parse_cpu_list(cpus)) if cpus else [],
+                "memory_bytes": _total(meminfo) if meminfo else None,
+            }
+        )
+    return {"nodes": sorted(nodes, key=lambda node: node["node"])}
+
+
+def _total(text: str) -> int | None:
+    # "Node 0 MemTotal:  16384 kB": the same format as /proc/meminfo behind two more words.
+    lines = (" ".join(line.split()[2:]) for line in text.splitlines())
+    return parse_meminfo("\n".join(lines)).get("MemTotal")
