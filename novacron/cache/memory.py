@@ -105,19 +105,18 @@ class MemoryCache:
         self._loads: dict[str, Load] = {}
         """The running loads whose key has not changed since they began."""
         self._listeners: list[Listener] = []
-        self._counts = dict.fromkeys(
-            ("hits", "misses", "sets", "deletes", "loads", "load_failures", "oversize"), 0
-        )
+        self._hits = self._misses = 0
+        self._counts = dict.fromkeys(("sets", "deletes", "loads", "load_failures", "oversize"), 0)
 
     def get_nowait(self, key: str) -> bytes | None:
         """The value, if it is in this process's memory."""
         try:
             value = self._entries[key][0]
         except KeyError:
-            self._counts["misses"] += 1
+            self._misses += 1
             MISSES.inc(ENGINE)
             return None
-        self._counts["hits"] += 1
+        self._hits += 1
         HITS.inc(ENGINE)
         return value
 
@@ -176,9 +175,11 @@ class MemoryCache:
 
     def statistics(self) -> dict[str, float]:
         self._entries.expire()
-        hits, misses = self._counts["hits"], self._counts["misses"]
+        hits, misses = self._hits, self._misses
         return {
             "hit_rate": round(hits / max(1, hits + misses), 4),
+            "hits": hits,
+            "misses": misses,
             **self._counts,
             "evictions": self._entries.evictions,
             "entries": len(self._entries),

@@ -178,8 +178,8 @@ class RedisCache(MemoryCache):
         left = replies[0]
         if not 0 < left <= _milliseconds(self._longest):
             return None  # no expiry, or the server's clock was set back
-        self._counts["misses"] -= 1
-        self._counts["hits"] += 1
+        self._misses -= 1
+        self._hits += 1
         HITS.inc(self.engine)
         return replies[1][1:], sent + (left - 1) / 1000  # the server's clock has whole milliseconds
 

@@ -219,10 +219,12 @@ def encode(message: Message, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> byte
       MisuseError: a field is out of its range, or the frame over *max_payload* bytes.
     """
     kind = type(message)
+    fields = {}
     for name, check, value in zip(kind._fields, kind.checks, message, strict=True):
         if fault := check(value):
             raise MisuseError(f"cannot send {kind.__name__}", why=f"{name} {fault}")
-    return encode_frame(kind.type, encode_payload(message._asdict()), max_payload=max_payload)
+        fields[name] = value
+    return encode_frame(kind.type, encode_payload(fields), max_payload=max_payload)
 
 
 def decode(frame: Frame) -> Message:
