@@ -1,4 +1,4 @@
-"""Starting the QEMUs of this host, and finding those that run."""
+"""Starts virtual machines (:meth:`Hypervisor.start` launches QEMU), and finds those that run."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm import bridge, command_line, processes
-from novacron.vm.accelerator import Accelerator, probe
-from novacron.vm.command_line import Surroundings
 from novacron.vm.description import Disk, Hardware, Image, Machine
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.guest import Guest
-from novacron.vm.launcher import Launch, Launcher
-from novacron.vm.pools import Pools
-from novacron.vm.processes import Process
-from novacron.vm.qemu import Installed, Qemu, firmware
+from novacron.vm.qemu import bridge, command_line, processes
+from novacron.vm.qemu.accelerator import Accelerator, probe
+from novacron.vm.qemu.command_line import Surroundings
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.installation import Installed, Qemu, firmware
+from novacron.vm.qemu.launcher import Launch, Launcher
+from novacron.vm.qemu.processes import Process
+from novacron.vm.storage.pools import Pools
 
 OVERHEAD = 512 * MIB
 """Memory that a QEMU may take besides its guest's, where a control group limits it: emulation keeps
@@ -36,7 +36,7 @@ HARDWARE = "hardware.json"
 
 
 class Facts(Record):
-    """What this host runs machines with."""
+    """This host's QEMU and accelerator."""
 
     qemu: Qemu
     accelerator: Accelerator
@@ -147,7 +147,7 @@ class Hypervisor:
         await trio.to_thread.run_sync(path.write_text, text)
 
     async def hardware(self, machine: Machine) -> Hardware:
-        """What the QEMU of *machine* has, its disks as they are now."""
+        """The hardware of the running *machine*, with its current disks."""
         path = self.directory(machine.id) / HARDWARE
         try:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
@@ -189,7 +189,7 @@ class Hypervisor:
         return self._guest(machine, process)
 
     async def how_it_ended(self, id: str) -> str:
-        """Of the last QEMU of machine *id*, which has ended: ``exit 0``, ``signal 9``; empty where
+        """How the last QEMU of machine *id* ended: ``exit 0``, ``signal 9``; empty where
         nobody knows, as after a loss of the launcher."""
         with contextlib.suppress(VmUnavailableError):
             for child in await self._launcher.children():

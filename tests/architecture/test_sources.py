@@ -64,7 +64,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
     ("novacron/cli/watching.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/vm/reaching.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (
         "novacron/cluster/authority_client.py",
         "socket.create_connection",
