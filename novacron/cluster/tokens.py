@@ -88,7 +88,7 @@ class _Known(Record):
 
 
 class TokenCache(Protocol):
-    """The part of :class:`novacron.cache.CacheStore` that is used here."""
+    """The part of the cache that is used here."""
 
     async def get(self, key: str) -> bytes | None: ...
     async def delete(self, key: str) -> bool: ...

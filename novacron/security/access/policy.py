@@ -1,7 +1,8 @@
 """The role check: :data:`RULES` says which role each action needs, and :func:`decide` applies it.
 
-``api/rest/gate.py`` calls it for every call by REST, gRPC and WebSocket, ``network/guard.py`` for
-every request of a peer. A call that one node passes on is checked again by the node that answers.
+``api/rest/gate.py`` calls it for every call by REST, gRPC and WebSocket, and
+``network/authorization.py`` for every request of a peer. A call that one node passes on
+is checked again by the node that answers.
 
 Each row in ``api/operations`` names its action; a peer's request is an action by its own name. An
 action without a rule is denied.
