@@ -23,7 +23,7 @@ import trio  # noqa: E402
 from bench.graphs import Graph  # noqa: E402
 from novacron.boot import events  # noqa: E402
 from novacron.boot.engine import Engine  # noqa: E402
-from novacron.boot.node_view import BootRecord, EngineView  # noqa: E402
+from novacron.boot.node_view import EngineView  # noqa: E402
 from novacron.boot.options import EngineOptions  # noqa: E402
 from novacron.boot.registry import Definition  # noqa: E402
 from novacron.component import Component, Criticality, Phase  # noqa: E402
@@ -79,14 +79,14 @@ def run_engine(parts: Sequence[Definition], options: EngineOptions) -> dict[str,
             moments["ready"] = time.perf_counter()
             stop("measured")
 
-    view = EngineView(BootRecord("bench", 0, time.time()))
+    view = EngineView("bench", 0, time.time())
     began = time.perf_counter()
     engine = Engine(parts, options, view, publish=publish)
     stop = engine.request_stop
     code = trio.run(engine.run)
     ended = time.perf_counter()
     if code != 0 or "ready" not in moments:
-        raise RuntimeError(f"the engine ended with code {code}: {view.record.failure}")
+        raise RuntimeError(f"the engine ended with code {code}: {view.failure}")
     return {"start": moments["ready"] - began, "stop": ended - moments["ready"]}
 
 

@@ -3,7 +3,7 @@
 A component's constructor is its dependency list. The engine reads the type hints of ``__init__``:
 
 * ``security: Security`` (a :class:`Component` subclass) is a requirement: started first.
-* ``cache: Cache | None`` is a wish: ordered after it, started without it. The argument is ``None``
+* ``cache: Cache | None`` is optional: ordered after it, started without it. The argument is ``None``
   only where this node has no such component; otherwise ask ``cache.available``.
 * anything else (a settings class, :class:`NodeView`, :class:`UndoLog`, …) is a value that the
   composition root or the engine provides, looked up by its type.

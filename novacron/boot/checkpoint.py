@@ -1,7 +1,7 @@
 """The five durable checkpoints of a boot, and what the next boot reads from the last one.
 
 ``boot/checkpoint.json`` holds the newest checkpoint: which boot, which of the five, the validated
-configuration's digest and a copy of it, what was started, and the undo steps owed. A clean stop
+configuration's digest and a copy of it, what was started, and the undo steps pending. A clean stop
 writes a sixth name, ``stopped``, over it. Whatever else the next boot finds there was a crash.
 """
 
@@ -10,7 +10,8 @@ from __future__ import annotations
 import errno
 import os
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import trio
@@ -50,6 +51,20 @@ class StateWriteError(BootError, TransientError):
     code = "boot.state_write"
 
 
+@contextmanager
+def writing(what: str) -> Iterator[None]:
+    """Turn an OSError into a StateWriteError that says *what* failed."""
+    try:
+        yield
+    except OSError as exc:
+        raise StateWriteError(
+            what,
+            why=exc.strerror or str(exc),
+            remedy="free some space in the data directory, or make it writable",
+            key="system.data_dir",
+        ) from exc
+
+
 class BootState:
     """Everything the boot keeps in ``DataDirectory.boot``, apart from the reports.
 
@@ -68,7 +83,7 @@ class BootState:
         self._described: tuple[str, JsonObject] = ("", {})
         """Digest and values of the configuration that runs."""
         self._remembering = threading.Lock()
-        self.turn = trio.Semaphore(1, max_value=1)
+        self.lock = trio.Semaphore(1, max_value=1)
         """Held by the task that writes a checkpoint or changes the journal: a step recorded while a
         checkpoint is being written would belong to neither side of it."""
         self.quarantined: list[str] = []
@@ -89,13 +104,13 @@ class BootState:
 
     def write_checkpoint(self, name: str, started: Sequence[str]) -> None:
         """Make *name* the newest checkpoint and the steps before it permanent, but for those until
-        the stop. At an ending, what is still owed could not be undone, and stays owed.
+        the stop. At an ending, what is still pending could not be undone, and stays pending.
 
         Raises StateWriteError; the previous checkpoint stays valid then.
         """
-        owed = [step for step in self.journal.owed if step.until_stop or name in ENDINGS]
+        pending = [step for step in self.journal.pending if step.until_stop or name in ENDINGS]
         digest, configuration = self._described
-        try:
+        with writing(f"checkpoint {name} cannot be written to {self._checkpoint_path}"):
             write_sealed(
                 self._checkpoint_path,
                 {
@@ -105,19 +120,12 @@ class BootState:
                     "started": list(started),
                     "configuration_digest": digest,
                     "configuration": configuration,
-                    "owed": [step.as_json() for step in owed],
+                    "owed": [step._asdict() for step in pending],
                 },
             )
-            self.journal.commit(_mark(self._boot_id, name), owed)
+            self.journal.commit(_mark(self._boot_id, name), pending)
             if name == CHECKPOINTS[-1] or name in ENDINGS:
                 self.journal.compact()
-        except OSError as exc:
-            raise StateWriteError(
-                f"checkpoint {name} cannot be written to {self._checkpoint_path}",
-                why=exc.strerror or str(exc),
-                remedy="free some space in the data directory, or make it writable",
-                key="system.data_dir",
-            ) from exc
 
     def remember_known_good(self) -> None:
         """Keep this configuration for ``--last-known-good``; writes only when it changed.
@@ -131,15 +139,10 @@ class BootState:
             if self._known_good is not None and self._known_good["digest"] == digest:
                 return
             body = {"boot_id": self._boot_id, "digest": digest, "configuration": configuration}
-            try:
+            with writing(
+                f"the last known good configuration cannot be written to {self._known_good_path}"
+            ):
                 write_sealed(self._known_good_path, body)
-            except OSError as exc:
-                raise StateWriteError(
-                    f"the last known good configuration cannot be written to {self._known_good_path}",
-                    why=exc.strerror or str(exc),
-                    remedy="free some space in the data directory, or make it writable",
-                    key="system.data_dir",
-                ) from exc
             self._known_good = body
 
     def known_good(self) -> JsonObject | None:
@@ -169,9 +172,11 @@ class BootState:
     def _open_journal(self) -> UndoJournal:
         previous = self.previous
         mark = None if previous is None else _mark(previous["boot_id"], previous["checkpoint"])
-        owed = [] if previous is None else [UndoStep.from_json(step) for step in previous["owed"]]
+        pending = (
+            [] if previous is None else [UndoStep.from_json(step) for step in previous["owed"]]
+        )
         try:
-            journal = UndoJournal(self._journal_path, mark, owed)
+            journal = UndoJournal(self._journal_path, mark, pending)
             if journal.damage is not None:
                 # A copy: a crash before the repair must find what is left of it again.
                 copy = self._data.quarantine_copy(self._journal_path)
@@ -182,7 +187,7 @@ class BootState:
         before = _written_in(previous)
         if before is not None and before != self._data.root:
             # Moved, or the copy of another node's, which may be running.
-            for step in journal.bring(before, self._data.root):
+            for step in journal.relocate(before, self._data.root):
                 self.quarantined.append(
                     f"{step.kind} of {step.component} was not undone: it is outside of the data directory, "
                     f"which was {before} and may be another node's. Undo it by hand if that node is gone"
@@ -214,10 +219,10 @@ def _written_in(checkpoint: JsonObject | None) -> Path | None:
 def _check_checkpoint(body: JsonObject) -> None:
     if not isinstance(body.get("boot_id"), str) or not isinstance(body.get("checkpoint"), str):
         raise DamagedFileError("it names no checkpoint")
-    owed = body.get("owed")
-    if not isinstance(owed, list):
+    pending = body.get("owed")
+    if not isinstance(pending, list):
         raise DamagedFileError("it does not say what is owed")
-    for step in owed:
+    for step in pending:
         UndoStep.from_json(step)
 
 

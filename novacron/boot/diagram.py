@@ -6,25 +6,16 @@ from collections.abc import Sequence
 
 from novacron.boot.checkpoint import AFTER_PHASE, INIT_START
 from novacron.boot.graph import levels
-from novacron.boot.registry import PHASES, Definition
-from novacron.component import Criticality
-
-_STYLE = {
-    Criticality.CRITICAL: "critical",
-    Criticality.DEGRADED: "degraded",
-    Criticality.WARNING: "warning",
-}
+from novacron.boot.registry import PHASES, Definition, phase_edges
 
 
 def dependency_graph(definitions: Sequence[Definition]) -> str:
-    """A flowchart: an arrow from each component to what must be settled before it; dotted for a
-    wish; one box a phase."""
+    """A flowchart: an arrow from each component to what must be settled before it; dotted for an
+    optional dependency; one box a phase."""
     lines = ["flowchart LR"]
     for phase in PHASES:
         lines.append(f"  subgraph {phase}")
-        lines += [
-            f"    {d.name}:::{_STYLE[d.criticality]}" for d in definitions if d.phase is phase
-        ]
+        lines += [f"    {d.name}:::{d.criticality}" for d in definitions if d.phase is phase]
         lines.append("  end")
     for definition in definitions:
         lines += [f"  {definition.name} --> {name}" for name in definition.requires]
@@ -42,8 +33,7 @@ def boot_sequence(definitions: Sequence[Definition]) -> str:
     lines = ["sequenceDiagram", "  participant E as engine", "  participant D as disk"]
     lines.append(f"  E->>D: checkpoint {INIT_START}")
     for phase in PHASES:
-        members = {d.name: d for d in definitions if d.phase is phase}
-        edges = {n: [x for x in d.dependencies if x in members] for n, d in members.items()}
+        edges = phase_edges(definitions, phase)
         lines.append(f"  Note over E: phase {phase}")
         lines += [f"  E->>E: initialize {', '.join(group)}" for group in levels(edges)]
         lines.append(f"  E->>D: checkpoint {AFTER_PHASE[phase]}")

@@ -22,18 +22,25 @@ from novacron.boot.checkpoint import (
     StateWriteError,
 )
 from novacron.boot.events import Event, describe_error
-from novacron.boot.health import HealthMonitor, UnhealthyError
+from novacron.boot.health import HealthMonitor
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions, HealthOptions
-from novacron.boot.patience import wait_for_outside
 from novacron.boot.phase import PhaseRun
 from novacron.boot.registry import PHASES, Definition
 from novacron.boot.runtime import Runtime
 from novacron.boot.stop import OrderedStop, drain
 from novacron.boot.supervisor import Supervisor
-from novacron.boot.undo import UndoFailedError, handlers_of, undo
+from novacron.boot.undo import UndoFailedError, undo
 from novacron.boot.unit import Unit
-from novacron.component import Announcer, Criticality, HealthDepth, JsonObject, NodeState, Phase
+from novacron.component import (
+    Announcer,
+    Criticality,
+    HealthDepth,
+    JsonObject,
+    NodeState,
+    PatientComponent,
+    Phase,
+)
 
 _log = logging.getLogger("novacron.boot")
 
@@ -44,15 +51,11 @@ SaveReport = Callable[[JsonObject], str | None]
 """Keeps a report durably and returns where, or None; blocks on the disk."""
 
 
-def _elapsed_zero() -> float:
-    return 0.0
-
-
 class Engine:
     """Boots, supervises and stops one node.
 
     Args:
-      definitions: from :meth:`Registry.resolve`.
+      definitions: from :func:`novacron.boot.registry.construct`.
       view: the object the components were given as their :class:`NodeView`.
       publish: called synchronously with every event.
       state: durable boot state; None (benches, tests) keeps nothing.
@@ -70,7 +73,7 @@ class Engine:
         publish: Callable[[Event], None],
         state: BootState | None = None,
         save_report: SaveReport | None = None,
-        elapsed: Callable[[], float] = _elapsed_zero,
+        elapsed: Callable[[], float] = lambda: 0.0,
         hard_exit: Callable[[int], object] = os._exit,
         data_dir: str = "",
         log_file: str | None = None,
@@ -78,7 +81,6 @@ class Engine:
         self.runtime = Runtime(definitions, options, publish)
         self.view = view
         self._options = options
-        self._record = view.record
         self._state = state
         self._save_report = save_report
         self._elapsed = elapsed
@@ -86,13 +88,10 @@ class Engine:
         self._data_dir = data_dir
         self._log_file = log_file
         self._publish = publish
-        self._undo_handlers = handlers_of(definitions)
-        self.supervisor = Supervisor(self.runtime, self._stop_failed, self._take_stock)
-        self._monitor = HealthMonitor(
-            self.runtime, options.health or HealthOptions(), self._on_unhealthy
-        )
+        self.supervisor = Supervisor(self.runtime, self._stop_failed, self._after_restore)
+        self.monitor = HealthMonitor(self.runtime, options.health or HealthOptions())
         self.runtime.on_lost = self._lost_in_boot
-        view.bind(self.runtime, self._monitor)
+        view.bind(self.runtime, self.monitor)
         self._boot_scope = trio.CancelScope()
         self._supervision_scope = trio.CancelScope()
         self._drain_scope = trio.CancelScope()
@@ -101,7 +100,6 @@ class Engine:
         self._remembered = trio.Event()
         self._stop_reason: str | None = None
         self._forced = False
-        self._phase_deadline = float("inf")
         self._code = exits.OK
 
     # --- asked from outside -------------------------------------------------------------------
@@ -119,19 +117,6 @@ class Engine:
         self._drain_scope.cancel()
         self._cleanup_scope.cancel()
 
-    def progress(self, component: str, message: str, extend: float) -> None:
-        """A component's sign of life: moves the deadline of the attempt it is in."""
-        unit = self.runtime.units[component]
-        life = unit.life or unit.fallback_life
-        if life is not None:
-            limit = self._phase_deadline if self.runtime.booting else float("inf")
-            life.extend(min(trio.current_time() + extend, limit))
-        self._publish(events.ComponentProgress(component, message, self.runtime.at(), extend))
-
-    def change_health(self, options: HealthOptions) -> None:
-        """Take new intervals and limits for the continuous checks; the next checks follow them."""
-        self._monitor.options = options
-
     async def run(self) -> int:
         """Returns the exit status once everything has ended. Cancelling it stops in order too."""
         self.runtime.origin = trio.current_time() - self._elapsed()
@@ -141,7 +126,7 @@ class Engine:
             with trio.CancelScope(shield=True):
                 async with trio.open_nursery() as root:
                     self.runtime.root = root
-                    self._code = await self._live(root)
+                    self._code = await self._run_node(root)
                     root.cancel_scope.cancel()
             outer.cancel_scope.cancel()
         self._publish(events.NodeStopped(self.runtime.at(), self._code))
@@ -153,14 +138,14 @@ class Engine:
         finally:
             self.request_stop("cancelled")
 
-    async def _live(self, root: trio.Nursery) -> int:
+    async def _run_node(self, root: trio.Nursery) -> int:
         await self._boot()
-        if self._record.failure is None and self._stop_reason is None:
+        if self.view.failure is None and self._stop_reason is None:
             # From here on a loss is handled, not a failure of the boot.
             await root.start(self._supervise)
-            if self._record.failure is None:
+            if self.view.failure is None:
                 await self._announce()
-        if self._record.failure is not None or self._record.ready_seconds is None:
+        if self.view.failure is not None or self.view.ready_seconds is None:
             self._supervision_scope.cancel()
             return await self._roll_back()
         root.start_soon(self._remember_boot, self.view.report())
@@ -173,7 +158,7 @@ class Engine:
         components: dict[str, list[str]] = {str(phase): [] for phase in PHASES}
         for unit in self.runtime.units.values():
             components[str(unit.phase)].append(unit.name)
-        self._publish(events.BootStarted(self._record.boot_id, self.runtime.at(), components))
+        self._publish(events.BootStarted(self.view.boot_id, self.runtime.at(), components))
         with self._boot_scope:
             total = trio.current_time() + self._options.total
             try:
@@ -181,13 +166,13 @@ class Engine:
                 await self._checkpoint(INIT_START)
                 for phase in PHASES:
                     await self._run_phase(phase, total)
-                    if self._record.failure is not None:
+                    if self.view.failure is not None:
                         return
                     if phase is PHASES[-1]:
                         await self._final_checkpoint(AFTER_PHASE[phase])
                     else:
                         await self._checkpoint(AFTER_PHASE[phase])
-                await wait_for_outside(self.runtime, self._monitor)
+                await _wait_for_external_services(self.runtime, self.monitor)
             except Exception as exc:
                 self._fail(None, exc)
 
@@ -198,14 +183,12 @@ class Engine:
         for text in self._state.quarantined:
             self.view.warn(text)
         previous = self._state.previous
-        owed = self._state.journal.owed
+        pending = self._state.journal.pending
         crashed = previous is not None and not self._state.stopped_in_order
-        if not crashed and not owed:
+        if not crashed and not pending:
             return
-        undone, failed = await undo(
-            self._state, owed, self._undo_handlers, self._publish, self.runtime.at
-        )
-        self._record.recovered = {
+        undone, failed = await undo(self._state, self.runtime)
+        self.view.recovered = {
             "boot_id": previous["boot_id"] if previous else None,
             "checkpoint": previous["checkpoint"] if previous else None,
             "undone": undone,
@@ -219,7 +202,7 @@ class Engine:
                 key="system.data_dir",
             )
         if crashed:
-            _log.warning("the previous run ended without a stop", extra=self._record.recovered)
+            _log.warning("the previous run ended without a stop", extra=self.view.recovered)
 
     async def _checkpoint(self, name: str) -> None:
         """Have *name* written while the boot goes on; a failure to write it fails the boot.
@@ -228,7 +211,7 @@ class Engine:
         recorded in one phase must not be taken for one of the phase before.
         """
         if self._state is not None:
-            await self._state.turn.acquire()
+            await self._state.lock.acquire()
             self.runtime.spawn(self._write_behind, self._state, name)
 
     async def _write_behind(self, state: BootState, name: str) -> None:
@@ -237,12 +220,12 @@ class Engine:
         except Exception as exc:
             self._fail(None, exc)
         finally:
-            state.turn.release()
+            state.lock.release()
 
     async def _final_checkpoint(self, name: str) -> None:
         """Return when *name* is durable. Raises StateWriteError."""
         if self._state is not None:
-            async with self._state.turn:
+            async with self._state.lock:
                 await self._write_checkpoint(self._state, name)
 
     async def _write_checkpoint(self, state: BootState, name: str) -> None:
@@ -250,7 +233,7 @@ class Engine:
         started = [unit.name for unit in self.runtime.units.values() if unit.serving]
         await trio.to_thread.run_sync(state.write_checkpoint, name, started)
         took = trio.current_time() - began
-        self._record.checkpoints.append(
+        self.view.checkpoints.append(
             {"name": name, "at": round(self.runtime.at(), 6), "took": round(took, 6)}
         )
         self._publish(events.CheckpointWritten(name, self.runtime.at(), took))
@@ -258,7 +241,7 @@ class Engine:
     async def _run_phase(self, phase: Phase, total: float) -> None:
         units = [unit for unit in self.runtime.units.values() if unit.phase is phase]
         now = trio.current_time()
-        deadline = self._phase_deadline = min(now + self._options.deadlines[phase], total)
+        deadline = self.runtime.phase_deadline = min(now + self._options.deadlines[phase], total)
         entry: JsonObject = {
             "name": str(phase),
             "start": round(self.runtime.at(), 6),
@@ -266,7 +249,7 @@ class Engine:
             "deadline": round(deadline - self.runtime.origin, 6),
             "outcome": "cancelled",
         }
-        self._record.phases.append(entry)
+        self.view.phases.append(entry)
         self._publish(events.PhaseStarted(phase, self.runtime.at(), deadline - self.runtime.origin))
         run = PhaseRun(self.runtime, phase, units, deadline, self._fail)
         try:
@@ -281,23 +264,15 @@ class Engine:
             entry["outcome"] = "timeout" if scope.cancelled_caught else "ready"
         finally:
             entry["end"] = round(self.runtime.at(), 6)
-            if self._record.failure is not None:
+            if self.view.failure is not None:
                 entry["outcome"] = "failed"
             self._publish(events.PhaseFinished(phase, self.runtime.at(), entry["outcome"]))
 
     def _fail(self, unit: Unit | None, error: BaseException) -> None:
         """A critical unit cannot serve, or the engine itself failed: give the boot up."""
-        if self._record.failure is not None:
-            return
-        failure = (unit.failure if unit is not None else None) or describe_error(error)
-        self._record.failure = {
-            "component": unit.name if unit is not None else None,
-            "phase": str(unit.phase) if unit is not None else None,
-            "attempt": unit.tries if unit is not None else None,
-            "elapsed": round(self.runtime.at(), 6),
-            **failure,
-        }
-        self._give_up_boot()
+        if self.view.failure is None:
+            self.view.fail(unit, error, self.runtime.at())
+            self._give_up_boot()
 
     def _give_up_boot(self) -> None:
         self.runtime.closing = True
@@ -306,13 +281,13 @@ class Engine:
     def _lost_in_boot(self, unit: Unit, error: BaseException) -> None:
         if unit.criticality is Criticality.CRITICAL:
             self._fail(unit, error)
-        elif self.runtime.has_fallback(unit) and unit.fallback_life is None:
+        elif self.runtime.has_fallback(unit) and unit.fallback is None:
             deadline = trio.current_time() + self.runtime.start_timeout(unit)
             self.runtime.launch_fallback(unit, deadline, lambda _: None)
 
     async def _announce(self) -> None:
-        self._record.seconds = round(self.runtime.at(), 6)
-        self._record.state = NodeState.READY
+        self.view.seconds = round(self.runtime.at(), 6)
+        self.view.stage = NodeState.READY
         for unit in self.runtime.units.values():
             if unit.serving and isinstance(unit.component, Announcer):
                 try:
@@ -321,19 +296,19 @@ class Engine:
                     unit.note_failure(exc, self.runtime.at())
                     self._fail(unit, exc)
                     return
-        self._record.ready_seconds = self._record.seconds
+        self.view.ready_seconds = self.view.seconds
         state = self.view.state
         _log.info(
             "%s in %.3f s",
             state.upper(),
-            self._record.seconds,
+            self.view.seconds,
             extra={"state": str(state), "shown": True},
         )
         self._publish(
             events.NodeReady(
                 str(state),
                 self.runtime.at(),
-                self._record.seconds,
+                self.view.seconds,
                 self.view.degraded(),
                 self.view.addresses,
                 self._data_dir,
@@ -350,7 +325,7 @@ class Engine:
                 await nursery.start(self.supervisor.run)
                 task_status.started()
                 if self._options.health is not None:
-                    nursery.start_soon(self._monitor.run)
+                    nursery.start_soon(self.monitor.run)
 
     async def _remember_boot(self, report: JsonObject) -> None:
         """Keep the report and the configuration. READY does not wait for this, the stop does."""
@@ -363,9 +338,9 @@ class Engine:
         finally:
             self._remembered.set()
 
-    async def _take_stock(self, unit: Unit) -> None:
+    async def _after_restore(self, unit: Unit) -> None:
         """*unit* is back: look at it before saying that all is well, and say where it is now."""
-        await self._monitor.check(unit, HealthDepth.DEEP, fresh=True)
+        await self.monitor.check(unit, HealthDepth.DEEP, fresh=True)
         for announcer in self.runtime.units.values():
             if announcer.serving and isinstance(announcer.component, Announcer):
                 try:
@@ -383,9 +358,6 @@ class Engine:
             self.view.warn(f"the boot report was not kept: {exc}")
             return None
 
-    def _on_unhealthy(self, unit: Unit, error: UnhealthyError) -> None:
-        self.supervisor.unhealthy(unit, error)
-
     def _stop_failed(self, reason: str) -> None:
         self._code = exits.FAILED
         self.request_stop(reason)
@@ -394,7 +366,7 @@ class Engine:
 
     async def _stop(self) -> int:
         assert self._stop_reason is not None
-        self._record.state = NodeState.STOPPING
+        self.view.stage = NodeState.STOPPING
         self._publish(events.NodeStopping(self._stop_reason, self.runtime.at()))
         self._supervision_scope.cancel()
         self.runtime.on_lost = lambda unit, error: None
@@ -405,49 +377,42 @@ class Engine:
             with self._drain_scope:
                 await drain(self.runtime)
         await self._take_down(self._stop_reason)
-        await self._settle_debts(STOPPED)
-        self._record.state = NodeState.STOPPED
+        await self._undo_pending(STOPPED)
+        self.view.stage = NodeState.STOPPED
         return self._code
 
     async def _roll_back(self) -> int:
-        failure = self._record.failure
-        failed = failure is not None
+        failure = self.view.failure
         reason = f"{failure['component'] or 'boot'} failed" if failure else str(self._stop_reason)
         began = self.runtime.at()
-        self._record.state = NodeState.FAILED if failed else NodeState.STOPPING
+        self.view.stage = NodeState.FAILED if failure else NodeState.STOPPING
         self._publish(events.RollbackStarted(reason, began))
         self.runtime.on_lost = lambda unit, error: None
         # A signal during the rollback must find the scopes below, not the boot's.
         self._stop_reason = self._stop_reason or reason
         stopped, failures = await self._take_down(reason)
-        undone, undo_failures = await self._settle_debts(ROLLED_BACK)
-        self._record.rollback = {
+        undone, undo_failures = await self._undo_pending(ROLLED_BACK)
+        self.view.rollback = {
             "reason": reason,
             "stopped": stopped,
             "undone": undone,
             "failures": [*failures, *undo_failures],
             "took": round(self.runtime.at() - began, 6),
         }
-        self._record.seconds = round(self.runtime.at(), 6)
-        if not failed:
-            self._record.state = NodeState.STOPPED
+        self.view.seconds = round(self.runtime.at(), 6)
+        if failure is None:
+            self.view.stage = NodeState.STOPPED
             await self._keep_report(self.view.report())
             return self._code
-        assert failure is not None
         if self._state is not None and self._state.differs_from_known_good():
-            failure["remedy"] = "; ".join(
-                filter(
-                    None,
-                    (
-                        failure["remedy"],
-                        "if the cause is in the configuration, which has changed since the last "
-                        "boot that became READY: --last-known-good boots that one",
-                    ),
-                )
+            hint = (
+                "if the cause is in the configuration, which has changed since the last "
+                "boot that became READY: --last-known-good boots that one"
             )
+            failure["remedy"] = f"{failure['remedy']}; {hint}" if failure["remedy"] else hint
         path = await self._keep_report(self.view.report())
         _log.error("boot failed: %s", failure["what"], extra={"failure": failure, "shown": True})
-        self._publish(events.BootFailed(self.runtime.at(), failure, self._record.rollback, path))
+        self._publish(events.BootFailed(self.runtime.at(), failure, self.view.rollback, path))
         return exits.FAILED
 
     async def _take_down(self, reason: str) -> tuple[list[str], list[JsonObject]]:
@@ -457,11 +422,11 @@ class Engine:
             self._cleanup_scope.deadline = trio.current_time() + self._options.stop.cleanup
             with self._cleanup_scope:
                 await stop.run()
-        if any(unit.hosts for unit in self.runtime.units.values()):
+        if any(unit.tasks for unit in self.runtime.units.values()):
             with trio.move_on_after(self._options.stop.force):
                 stop.force()
                 await stop.run()
-        left = [unit for unit in self.runtime.units.values() if unit.hosts]
+        left = [unit for unit in self.runtime.units.values() if unit.tasks]
         failures = [
             {"component": unit.name, **describe_error(unit.stop_error)}
             for unit in self.runtime.units.values()
@@ -471,30 +436,43 @@ class Engine:
             _log.error("stop failed: %s", failure["what"], extra=failure)
         if left:
             self._code = exits.FAILED
-            await self._leave_behind(left)
+            await self._abandon(left)
         return stop.stopped, failures
 
-    async def _leave_behind(self, left: Sequence[Unit]) -> None:
+    async def _abandon(self, left: Sequence[Unit]) -> None:
         """Tasks that ignore cancellation would keep Trio from ending: end the process."""
         _log.critical("components that do not stop: %s", ", ".join(unit.name for unit in left))
-        await self._settle_debts(ROLLED_BACK if self._record.ready_seconds is None else STOPPED)
+        await self._undo_pending(ROLLED_BACK if self.view.ready_seconds is None else STOPPED)
         await self._keep_report(self.view.report())
         self._publish(events.NodeStopped(self.runtime.at(), self._code))
         self._hard_exit(self._code)
 
-    async def _settle_debts(self, checkpoint: str) -> tuple[list[JsonObject], list[JsonObject]]:
+    async def _undo_pending(self, checkpoint: str) -> tuple[list[JsonObject], list[JsonObject]]:
         if self._state is None:
             return [], []
-        async with self._state.turn:
-            undone, failed = await undo(
-                self._state,
-                self._state.journal.owed,
-                self._undo_handlers,
-                self._publish,
-                self.runtime.at,
-            )
+        async with self._state.lock:
+            undone, failed = await undo(self._state, self.runtime)
         try:
             await self._final_checkpoint(checkpoint)
         except StateWriteError as exc:
             failed.append({"component": None, "kind": checkpoint, **describe_error(exc)})
         return undone, failed
+
+
+async def _wait_for_external_services(runtime: Runtime, monitor: HealthMonitor) -> None:
+    """Return when no component misses a service that others start, such as a database server. There is
+    no deadline: giving up would bring it no nearer."""
+    serving = [unit for unit in runtime.units.values() if unit.serving]
+    waiting = [
+        (unit, unit.component.complete)
+        for unit in serving
+        if isinstance(unit.component, PatientComponent) and not unit.component.complete.is_set()
+    ]
+    if waiting:
+        for unit in serving:
+            if isinstance(unit.component, Announcer) and not unit.component.waits_for_ready:
+                await unit.component.announce()
+    for unit, complete in waiting:
+        await complete.wait()
+        # It was looked at while something was missing.
+        await monitor.check(unit, HealthDepth.DEEP, fresh=True)

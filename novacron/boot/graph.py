@@ -1,16 +1,17 @@
-"""The dependency graph of components: order, levels, cycles, critical path. Pure.
+"""The dependency graph of components: order, cycles, critical path, and the start schedules. Pure.
 
-Kahn's algorithm (Kahn 1962) gives the order in O(V+E). Edges run from a component to what must be
-settled before it starts; ``requires`` and ``wants`` count alike here, they differ only in what a
-failure means.
+Edges run from a component to those that must be settled (ready, failed or skipped) before it starts.
+Required and optional dependencies count alike here; they differ only in what a failure means.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from novacron.errors import BootError, InvalidError
+
+Edges = Mapping[str, Sequence[str]]
 
 
 class GraphError(BootError, InvalidError):
@@ -41,7 +42,7 @@ class CycleError(GraphError):
         )
 
 
-def check_known(edges: Mapping[str, Iterable[str]]) -> None:
+def check_known(edges: Edges) -> None:
     """Raises UnknownDependencyError for the first edge that leads nowhere."""
     for name, targets in edges.items():
         for target in targets:
@@ -49,11 +50,11 @@ def check_known(edges: Mapping[str, Iterable[str]]) -> None:
                 raise UnknownDependencyError(
                     f"component {name} depends on {target}",
                     why="no such component is registered",
-                    remedy="register it, or make it a wish (`| None`)",
+                    remedy="register it, or make it optional (`| None`)",
                 )
 
 
-def topological_order(edges: Mapping[str, Sequence[str]]) -> list[str]:
+def topological_order(edges: Edges) -> list[str]:
     """Every name after all it depends on; ties keep the mapping's order.
 
     Raises:
@@ -61,85 +62,40 @@ def topological_order(edges: Mapping[str, Sequence[str]]) -> list[str]:
       CycleError: naming a shortest cycle.
     """
     check_known(edges)
-    waiting = {name: len(set(targets)) for name, targets in edges.items()}
-    dependents = invert(edges)
-    ready = deque(name for name, count in waiting.items() if count == 0)
-    order: list[str] = []
-    while ready:
-        name = ready.popleft()
-        order.append(name)
-        for dependent in dependents[name]:
-            waiting[dependent] -= 1
-            if waiting[dependent] == 0:
-                ready.append(dependent)
+    flow = Dataflow(edges)
+    order = flow.begin()
+    for name in order:  # Grows meanwhile: Kahn's algorithm.
+        order += flow.settle(name)
     if len(order) < len(edges):
         raise CycleError(shortest_cycle(edges))
     return order
 
 
-def invert(edges: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
-    """Who depends on each name directly, without repetition."""
-    dependents: dict[str, list[str]] = {name: [] for name in edges}
-    for name, targets in edges.items():
-        for target in dict.fromkeys(targets):
-            dependents[target].append(name)
-    return dependents
-
-
-def shortest_cycle(edges: Mapping[str, Sequence[str]]) -> list[str]:
-    """A shortest cycle, its first member repeated at the end; the same one for the same graph.
-
-    Breadth-first search from every node that can lie on a cycle, bounded by the best found so far.
-    Only called for graphs that have one.
-    """
-    residual = _trim(_trim({name: set(targets) for name, targets in edges.items()}, edges), edges)
-    best: list[str] | None = None
-    for start in residual:
-        found = _cycle_through(start, residual, limit=len(best) - 1 if best else len(residual) + 1)
-        if found is not None:
-            best = found
-            if len(best) <= 3:
-                # A self-loop is found as 2 entries, a pair as 3; only self-loops are shorter.
-                loops = (name for name in residual if name in residual[name])
-                loop = next(loops, None)
-                return [loop, loop] if loop is not None else best
-    if best is None:
+def shortest_cycle(edges: Edges) -> list[str]:
+    """A shortest cycle, its first member repeated at the end; the same one for the same graph."""
+    cycles = [cycle for name in edges if (cycle := _cycle_through(name, edges))]
+    if not cycles:
         raise ValueError("the graph has no cycle")
-    return best
+    return min(cycles, key=len)
 
 
-def _trim(residual: dict[str, set[str]], edges: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
-    """Drop, again and again, what has no edge out or no edge in: it lies on no cycle."""
-    while True:
-        targeted = {target for targets in residual.values() for target in targets}
-        kept = {name for name, targets in residual.items() if targets and name in targeted}
-        if len(kept) == len(residual):
-            return {name: residual[name] for name in edges if name in residual}
-        residual = {name: residual[name] & kept for name in kept}
-
-
-def _cycle_through(start: str, residual: Mapping[str, set[str]], limit: int) -> list[str] | None:
-    came_from: dict[str, str] = {}
-    frontier = [start]
-    length = 1
-    while frontier and length < limit:
-        following: list[str] = []
-        for name in frontier:
-            for target in sorted(residual[name]):
-                if target == start:
-                    path = [name]
-                    while path[-1] != start:
-                        path.append(came_from[path[-1]])
-                    return [*reversed(path), start]
-                if target not in came_from:
-                    came_from[target] = name
-                    following.append(target)
-        frontier = following
-        length += 1
+def _cycle_through(start: str, edges: Edges) -> list[str] | None:
+    paths, seen = deque([[start]]), set[str]()
+    while paths:
+        path = paths.popleft()
+        if start in edges[path[-1]]:
+            return [*path, start]
+        paths += ([*path, target] for target in sorted(set(edges[path[-1]]) - seen))
+        seen.update(edges[path[-1]])
     return None
 
 
-def levels(edges: Mapping[str, Sequence[str]]) -> list[list[str]]:
+def within(edges: Edges) -> Edges:
+    """*edges* without those that lead outside, such as into an earlier phase."""
+    return {name: [one for one in targets if one in edges] for name, targets in edges.items()}
+
+
+def levels(edges: Edges) -> list[list[str]]:
     """The design's level groups: level n holds what depends only on levels below n."""
     depth: dict[str, int] = {}
     groups: list[list[str]] = []
@@ -152,21 +108,66 @@ def levels(edges: Mapping[str, Sequence[str]]) -> list[list[str]]:
     return groups
 
 
-def critical_path(
-    edges: Mapping[str, Sequence[str]], durations: Mapping[str, float]
-) -> tuple[list[str], float]:
-    """The chain of dependencies that takes longest, and its length in the durations' unit."""
+def finish_times(edges: Edges, durations: Mapping[str, float]) -> dict[str, float]:
+    """When each component is ready if it starts as soon as its dependencies are."""
     finish: dict[str, float] = {}
-    before: dict[str, str | None] = {}
     for name in topological_order(edges):
-        last = max(edges[name], key=lambda target: finish[target], default=None)
-        before[name] = last
-        finish[name] = durations[name] + (finish[last] if last is not None else 0.0)
-    if not finish:
-        return [], 0.0
-    end = max(finish, key=lambda name: finish[name])
-    path = [end]
-    while (previous := before[path[-1]]) is not None:
-        path.append(previous)
-    path.reverse()
-    return path, finish[end]
+        finish[name] = durations[name] + max((finish[one] for one in edges[name]), default=0.0)
+    return finish
+
+
+def critical_path(edges: Edges, durations: Mapping[str, float]) -> tuple[list[str], float]:
+    """The chain of dependencies that takes longest, and its length in the durations' unit."""
+    finish = finish_times(edges, durations)
+    path: list[str] = []
+    while candidates := edges[path[-1]] if path else list(finish):
+        path.append(max(candidates, key=lambda name: finish[name]))
+    return path[::-1], max(finish.values(), default=0.0)
+
+
+class Dataflow:
+    """The schedule that starts each component the moment its last dependency is settled."""
+
+    def __init__(self, edges: Edges) -> None:
+        self._waiting = {name: len(set(targets)) for name, targets in edges.items()}
+        self._dependents: dict[str, list[str]] = {name: [] for name in edges}
+        for name, targets in edges.items():
+            for target in set(targets):
+                self._dependents[target].append(name)
+
+    def begin(self) -> list[str]:
+        """The components that may start at once."""
+        return [name for name, count in self._waiting.items() if count == 0]
+
+    def settle(self, name: str) -> list[str]:
+        """The components that may start now that *name* is settled. Call it once for each."""
+        startable = []
+        for dependent in self._dependents[name]:
+            self._waiting[dependent] -= 1
+            if self._waiting[dependent] == 0:
+                startable.append(dependent)
+        return startable
+
+
+class Stages:
+    """A schedule that starts group after group, with a barrier between them."""
+
+    def __init__(self, groups: Iterable[list[str]]) -> None:
+        self._groups = iter(groups)
+
+    def begin(self) -> list[str]:
+        group = next(self._groups, [])
+        self._open = set(group)
+        return group
+
+    def settle(self, name: str) -> list[str]:
+        self._open.discard(name)
+        return [] if self._open else self.begin()
+
+
+SCHEDULES: dict[str, Callable[[Edges], Dataflow | Stages]] = {
+    "dataflow": Dataflow,
+    "level": lambda edges: Stages(levels(edges)),
+    "sequential": lambda edges: Stages([name] for name in topological_order(edges)),
+}
+"""By the value of ``boot.schedule``. A schedule sees one phase at a time."""

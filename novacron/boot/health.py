@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import trio
 
 from novacron.boot.options import HealthOptions
@@ -22,18 +20,12 @@ class UnhealthyError(BootError, TransientError):
 class HealthMonitor:
     """Checks every serving unit, each in a task of its own, so that one that hangs delays no other.
 
-    *on_unhealthy* is called when ``failures`` deep checks in a row failed.
+    A unit that fails ``failures`` deep checks in a row is ended, and the supervisor takes over.
     """
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        options: HealthOptions,
-        on_unhealthy: Callable[[Unit, UnhealthyError], None],
-    ) -> None:
+    def __init__(self, runtime: Runtime, options: HealthOptions) -> None:
         self._runtime = runtime
         self.options = options
-        self._on_unhealthy = on_unhealthy
         self._cached: dict[tuple[Unit, HealthDepth], tuple[float, Health]] = {}
         self._failures: dict[Unit, int] = {}
 
@@ -65,14 +57,14 @@ class HealthMonitor:
             self._failures[unit] = count
             return
         self._failures.pop(unit, None)
-        self._on_unhealthy(
-            unit,
-            UnhealthyError(
-                f"{unit.name} is unhealthy",
-                why=f"{count} deep checks in a row failed, the last one: {health.message}",
-                remedy="the node restarts it; see the log if it comes back",
-            ),
-        )
+        if invocation := unit.invocation or unit.fallback:
+            invocation.fail(
+                UnhealthyError(
+                    f"{unit.name} is unhealthy",
+                    why=f"{count} deep checks in a row failed, the last one: {health.message}",
+                    remedy="the node restarts it; see the log if it comes back",
+                ),
+            )
 
     async def check(self, unit: Unit, depth: HealthDepth, *, fresh: bool = False) -> Health:
         """One unit's health; an answer at most ``cache`` seconds old unless *fresh*."""

@@ -1,6 +1,6 @@
 """The undo journal: what must be undone if this process dies, on disk before it is done.
 
-The newest checkpoint says what was owed when it was written; the journal says what changed since.
+The newest checkpoint says what was pending when it was written; the journal says what changed since.
 One line an entry, each with its own checksum, appended and synced:
 
 * ``owe``: an effect is about to be made. ``after`` is the mark of the checkpoint it comes after; a
@@ -37,16 +37,7 @@ class UndoStep(Record):
     arguments: Mapping[str, Any]
     until_stop: bool
 
-    def as_json(self) -> dict[str, Any]:
-        return {
-            "id": self.id,
-            "component": self.component,
-            "kind": self.kind,
-            "arguments": dict(self.arguments),
-            "until_stop": self.until_stop,
-        }
-
-    def brought(self, before: Path, now: Path) -> UndoStep | None:
+    def relocated(self, before: Path, now: Path) -> UndoStep | None:
         """The step as it is for the data directory *now*, which is *before* moved or copied; None for
         one that acts outside of it, where the other node may be running."""
         arguments = dict(self.arguments)
@@ -61,7 +52,7 @@ class UndoStep(Record):
 
     @classmethod
     def from_json(cls, data: Any) -> UndoStep:
-        """Raises DamagedFileError unless *data* has the shape of :meth:`as_json`."""
+        """Raises DamagedFileError unless *data* has the shape of a step."""
         try:
             step = cls._read(data)
         except TypeError as exc:
@@ -73,7 +64,7 @@ class UndoStep(Record):
 
 
 class UndoJournal:
-    """The steps owed, in the order they were recorded. All methods block on the disk and may be
+    """The steps pending, in the order they were recorded. All methods block on the disk and may be
     called from any thread.
 
     ``damage`` says what was wrong with the file, None for a good one. A damaged file stays as it is
@@ -81,19 +72,19 @@ class UndoJournal:
     """
 
     def __init__(
-        self, path: Path, checkpoint: str | None = None, owed: Sequence[UndoStep] = ()
+        self, path: Path, checkpoint: str | None = None, pending: Sequence[UndoStep] = ()
     ) -> None:
-        """*checkpoint*: the newest checkpoint's mark, and *owed* what it lists. Without one (None)
+        """*checkpoint*: the newest checkpoint's mark, and *pending* what it lists. Without one (None)
         every step in the journal counts.
 
         Raises OSError: the file cannot be read.
         """
         self._path = path
         self._mark = checkpoint or ""
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._descriptor: int | None = None
         self._sequence = 0
-        self._steps = {step.id: step for step in owed}
+        self._steps = {step.id: step for step in pending}
         self._lines = 0
         self._checksum = 0
         self._size = 0
@@ -115,15 +106,15 @@ class UndoJournal:
                 self._read(end, checkpoint, last=True)
 
     @property
-    def owed(self) -> list[UndoStep]:
-        with self._turn:
+    def pending(self) -> list[UndoStep]:
+        with self._lock:
             return list(self._steps.values())
 
-    def owe(
+    def add(
         self, component: str, kind: str, arguments: Mapping[str, Any], *, until_stop: bool
     ) -> UndoStep:
         """Returns once the step is on disk; only then may the effect be made."""
-        with self._turn:
+        with self._lock:
             self._sequence += 1
             step = UndoStep(
                 f"{os.getpid()}-{self._sequence}-{os.urandom(3).hex()}",
@@ -132,45 +123,45 @@ class UndoJournal:
                 dict(arguments),
                 until_stop,
             )
-            self._append({"op": "owe", "after": self._mark, "step": step.as_json()})
+            self._append({"op": "owe", "after": self._mark, "step": step._asdict()})
             self._steps[step.id] = step
         return step
 
     def clear(self, step_id: str) -> None:
-        """Forget one step; a step that is not owed is none of our business."""
-        with self._turn:
+        """Forget one step; a step that is not pending is none of our business."""
+        with self._lock:
             if step_id in self._steps:
                 self._append({"op": "clear", "id": step_id})
                 del self._steps[step_id]
 
-    def commit(self, checkpoint: str, owed: Sequence[UndoStep]) -> None:
-        """The checkpoint with the mark *checkpoint* is on disk and lists *owed*. Writes nothing."""
-        with self._turn:
+    def commit(self, checkpoint: str, pending: Sequence[UndoStep]) -> None:
+        """The checkpoint with the mark *checkpoint* is on disk and lists *pending*. Writes nothing."""
+        with self._lock:
             self._mark = checkpoint
-            self._steps = {step.id: step for step in owed}
+            self._steps = {step.id: step for step in pending}
 
-    def bring(self, before: Path, now: Path) -> list[UndoStep]:
-        """Let every step act on the data directory *now*, see :meth:`UndoStep.brought`; returns those
-        that do not concern it, which are owed no more."""
+    def relocate(self, before: Path, now: Path) -> list[UndoStep]:
+        """Let every step act on the data directory *now*, see :meth:`UndoStep.relocated`; returns those
+        that do not concern it, which are pending no more."""
         left: list[UndoStep] = []
-        with self._turn:
+        with self._lock:
             for step in list(self._steps.values()):
-                brought = step.brought(before, now)
-                if brought is None:
+                relocated = step.relocated(before, now)
+                if relocated is None:
                     left.append(self._steps.pop(step.id))
                 else:
-                    self._steps[step.id] = brought
+                    self._steps[step.id] = relocated
         return left
 
     def compact(self) -> None:
-        """Shrink the file to what is owed; when nothing is, it holds no entry."""
-        with self._turn:
+        """Shrink the file to what is pending; when nothing is, it holds no entry."""
+        with self._lock:
             if self._lines > len(self._steps):
                 self._rewrite()
 
     def repair(self) -> None:
         """Write a whole file in place of a damaged one."""
-        with self._turn:
+        with self._lock:
             self._rewrite()
             self.damage = None
 
@@ -231,7 +222,7 @@ class UndoJournal:
     def _rewrite(self) -> None:
         self.close()
         lines = [
-            _encode({"op": "owe", "after": self._mark, "step": step.as_json()})
+            _encode({"op": "owe", "after": self._mark, "step": step._asdict()})
             for step in self._steps.values()
         ]
         data = b"".join(lines)

@@ -1,6 +1,6 @@
 """The live view of a boot that takes its time: four phases, their components, what they wait for.
 
-A thread waits for the boot to end; if it has not after the patience, the thread imports rich and
+A thread waits for the boot to end; if it has not after the delay, the thread imports rich and
 draws until it does. The Trio thread only ever appends to a list and sets an event.
 """
 
@@ -11,7 +11,7 @@ import time
 from typing import TYPE_CHECKING, Final, TextIO
 
 from novacron.boot import events
-from novacron.boot.summary import Style, clean
+from novacron.boot.summary import Style, clean, counted
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -21,32 +21,21 @@ _END_SECONDS: Final = 1.0
 """How long an end of the boot waits for the drawing thread to clear the view: one frame, or the
 import of rich if it is in the middle of that."""
 
-_GLYPHS: Final = {
-    "pending": ("·", "."),
-    "starting": ("●", "*"),
-    "retrying": ("↻", "~"),
-    "ready": ("✓", "+"),
-    "degraded": ("!", "!"),
-    "failed": ("✗", "x"),
-    "skipped": ("-", "-"),
-    "stopped": ("■", "#"),
+_LOOKS: Final = {
+    "failed": ("red", "✗", "x"),
+    "retrying": ("yellow", "↻", "~"),
+    "starting": ("cyan", "●", "*"),
+    "degraded": ("yellow", "!", "!"),
+    "skipped": ("dim", "-", "-"),
+    "pending": ("dim", "·", "."),
+    "ready": ("green", "✓", "+"),
+    "stopped": ("dim", "■", "#"),
 }
-_STYLES: Final = {
-    "pending": "dim",
-    "starting": "cyan",
-    "retrying": "yellow",
-    "ready": "green",
-    "degraded": "yellow",
-    "failed": "red",
-    "skipped": "dim",
-    "stopped": "dim",
-}
+"""Style, glyph and ASCII glyph of each state. On a short terminal the first states are shown."""
 
 
 class Row:
     """One component as the view shows it."""
-
-    __slots__ = ("name", "note", "seconds", "since", "state")
 
     def __init__(self, name: str) -> None:
         self.name: Final = name
@@ -87,14 +76,14 @@ class Picture:
                 if event.name in self.rows:
                     self.rows[event.name].note = clean(event.message)
             case events.ComponentRetry():
-                what = clean(events.describe_error(event.error)["what"])
+                what = clean(events.as_ours(event.error).what)
                 note = f"attempt {event.attempt} failed: {what}"
                 self._change(event.name, "retrying", event.at, note, event.delay)
             case events.ComponentReady():
                 state, note = ("degraded", "on its fallback") if event.fallback else ("ready", "")
                 self._change(event.name, state, event.at, note, event.seconds)
             case events.ComponentFailed():
-                what = clean(events.describe_error(event.error)["what"])
+                what = clean(events.as_ours(event.error).what)
                 self._change(event.name, "failed", event.at, what)
             case events.ComponentSkipped():
                 self._change(event.name, "skipped", event.at, clean(event.because))
@@ -121,9 +110,9 @@ class Picture:
                 outcome, took = self.outcomes[phase]
                 state = "ready" if outcome == "ready" else "failed"
                 words = f"{phase}: {done} of {len(rows)} ready, {took:.1f} s"
-                lines.append((_STYLES[state], state, words))
+                lines.append((_LOOKS[state][0], state, words))
             elif phase not in self.started:
-                lines.append(("dim", "pending", f"{phase}: {_count(rows)}"))
+                lines.append(("dim", "pending", f"{phase}: {counted(len(rows), 'component')}"))
             else:
                 took = now - self.started[phase]
                 words = f"{phase}: {done} of {len(rows)} ready, {took:.1f} s"
@@ -132,13 +121,9 @@ class Picture:
         return lines
 
     def _components(self, rows: list[Row], now: float, room: int) -> list[tuple[str, str, str]]:
-        order = ("failed", "retrying", "starting", "degraded", "skipped", "pending", "ready")
         shown = rows
         if len(rows) > room:
-            ranked = sorted(
-                rows, key=lambda row: order.index(row.state) if row.state in order else 9
-            )
-            shown = ranked[: room - 1]
+            shown = sorted(rows, key=lambda row: list(_LOOKS).index(row.state))[: room - 1]
         lines = [self._component(row, now) for row in shown]
         if len(shown) < len(rows):
             lines.append(("dim", "", f"    and {len(rows) - len(shown)} more"))
@@ -154,20 +139,16 @@ class Picture:
             words += f"  {row.seconds:.3f} s"
         if row.note:
             words += f"  {row.note}"
-        return _STYLES.get(row.state, ""), row.state, words
-
-
-def _count(rows: list[Row]) -> str:
-    return "1 component" if len(rows) == 1 else f"{len(rows)} components"
+        return _LOOKS[row.state][0], row.state, words
 
 
 class LiveView:
     """Draws a :class:`Picture` on a terminal until :meth:`stop`."""
 
-    def __init__(self, stream: TextIO, style: Style, patience: float) -> None:
+    def __init__(self, stream: TextIO, style: Style, delay: float) -> None:
         self._stream: Final = stream
         self._style: Final = style
-        self._patience: Final = patience
+        self._delay: Final = delay
         self._events: list[events.Event] = []
         self._over: Final = threading.Event()
         self._thread: Final = threading.Thread(target=self._run, name="boot view", daemon=True)
@@ -187,7 +168,7 @@ class LiveView:
         self._thread.join(_END_SECONDS)
 
     def _run(self) -> None:
-        if self._over.wait(self._patience):
+        if self._over.wait(self._delay):
             return
         try:
             self._draw()
@@ -223,7 +204,7 @@ class LiveView:
         text = Text(no_wrap=True, overflow="ellipsis" if self._style.unicode else "crop")
         lines = picture.lines(time.monotonic() - self._offset, max(6, height - 1))
         for index, (style, state, words) in enumerate(lines):
-            glyph = _GLYPHS[state][0 if self._style.unicode else 1] + " " if state else ""
+            glyph = _LOOKS[state][1 if self._style.unicode else 2] + " " if state else ""
             indent = "  " if words.startswith("  ") else ""
             end = "" if index == len(lines) - 1 else "\n"
             text.append(f"{indent}{glyph}{words.strip()}{end}", style=style)

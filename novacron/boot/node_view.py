@@ -1,10 +1,11 @@
-"""What components and the outside may see of the node: :class:`novacron.component.NodeView`."""
+"""The engine's side of :class:`novacron.component.NodeView`: the node's state and its boot report."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from novacron.boot.events import describe_error
 from novacron.boot.graph import critical_path
 from novacron.boot.registry import PHASES
 from novacron.component import (
@@ -31,68 +32,59 @@ class UnknownComponentError(BootError, NotFoundError):
     code = "boot.unknown_component"
 
 
-class BootRecord:
-    """What happened, as the boot report tells it; filled in by the engine."""
+class EngineView:
+    """Made before the components, because their constructors take it; bound to the engine's parts
+    before the first of them starts."""
 
     def __init__(self, boot_id: str, pid: int, started_at: float) -> None:
         self.boot_id = boot_id
         self.pid = pid
         self.started_at = started_at
-        self.state = NodeState.STARTING
+        self.stage = NodeState.STARTING
+        """:attr:`state`, but never DEGRADED."""
         self.ready_seconds: float | None = None
         self.seconds: float | None = None
         self.prelude: list[JsonObject] = []
         self.phases: list[JsonObject] = []
         self.checkpoints: list[JsonObject] = []
-        self.warnings: list[str] = []
+        self._warnings: list[str] = []
         self.rollback: JsonObject | None = None
         self.recovered: JsonObject | None = None
         self.failure: JsonObject | None = None
         self.addresses: dict[str, str] = {}
         self.configuration_digest = ""
-
-
-class EngineView:
-    """Made before the components, because their constructors take it; bound to the engine's parts
-    before the first of them starts."""
-
-    def __init__(self, record: BootRecord) -> None:
-        self.record = record
         self._runtime: Runtime | None = None
         self._monitor: HealthMonitor | None = None
+        self._units: Mapping[str, Unit] = {}
 
     def bind(self, runtime: Runtime, monitor: HealthMonitor) -> None:
         self._runtime = runtime
         self._monitor = monitor
+        self._units = runtime.units
 
-    @property
-    def _units(self) -> Mapping[str, Unit]:
-        return {} if self._runtime is None else self._runtime.units
+    def advance(self, component: str, message: str, *, extend: float = 5.0) -> None:
+        """:class:`novacron.component.Progress`: moves the deadline of the attempt under way."""
+        if self._runtime is not None:
+            self._runtime.advance(self._units[component], message, extend)
 
-    @property
-    def boot_id(self) -> str:
-        return self.record.boot_id
-
-    @property
-    def started_at(self) -> float:
-        return self.record.started_at
-
-    @property
-    def ready_seconds(self) -> float | None:
-        return self.record.ready_seconds
-
-    @property
-    def addresses(self) -> dict[str, str]:
-        return dict(self.record.addresses)
+    def fail(self, unit: Unit | None, error: BaseException, at: float) -> None:
+        """Record why the boot failed; *unit* is None where no component is the cause."""
+        self.failure = {
+            "component": unit and unit.name,
+            "phase": unit and str(unit.phase),
+            "attempt": unit and unit.tries,
+            "elapsed": round(at, 6),
+            **((unit.failure if unit else None) or describe_error(error)),
+        }
 
     def publish_address(self, kind: str, address: str) -> None:
-        self.record.addresses[kind] = address
+        self.addresses = {**self.addresses, kind: address}  # Readers keep the old one to compare.
 
     @property
     def state(self) -> NodeState:
-        if self.record.state is NodeState.READY and self.degraded():
+        if self.stage is NodeState.READY and self.degraded():
             return NodeState.DEGRADED
-        return self.record.state
+        return self.stage
 
     def degraded(self) -> list[JsonObject]:
         """What serves with less or not at all, and why; empty on a node that is whole."""
@@ -137,14 +129,14 @@ class EngineView:
         return {} if self._monitor is None else await self._monitor.check_all(depth)
 
     def warnings(self) -> Sequence[str]:
-        return tuple(self.record.warnings)
+        return tuple(self._warnings)
 
     def warn(self, message: str) -> None:
-        if message not in self.record.warnings:
-            self.record.warnings.append(message)
+        if message not in self._warnings:
+            self._warnings.append(message)
 
     def alive(self) -> bool:
-        return self.record.state not in (NodeState.FAILED, NodeState.STOPPED) and not any(
+        return self.stage not in (NodeState.FAILED, NodeState.STOPPED) and not any(
             # One that is being restarted within its budget is no reason to kill the process.
             unit.criticality is Criticality.CRITICAL
             and unit.state in (ComponentState.FAILED, ComponentState.SKIPPED)
@@ -153,35 +145,34 @@ class EngineView:
         )
 
     def report(self) -> JsonObject:
-        record = self.record
-        phases = {phase["name"]: phase for phase in record.phases}
+        phases = {phase["name"]: phase for phase in self.phases}
         options = self._runtime.options if self._runtime is not None else None
         path, efficiency = self._critical_path()
         return {
             "version": REPORT_VERSION,
-            "boot_id": record.boot_id,
-            "pid": record.pid,
-            "started": record.started_at,
+            "boot_id": self.boot_id,
+            "pid": self.pid,
+            "started": self.started_at,
             "state": str(self.state),
             "schedule": options.schedule if options else None,
             "max_concurrency": options.max_concurrency if options else None,
-            "seconds": record.seconds,
-            "prelude": record.prelude,
-            "phases": record.phases,
+            "seconds": self.seconds,
+            "prelude": self.prelude,
+            "phases": self.phases,
             "components": [
                 unit.record(phases.get(str(unit.phase), {}).get("start"))
                 for unit in self._units.values()
             ],
-            "checkpoints": record.checkpoints,
-            "rollback": record.rollback,
-            "recovered": record.recovered,
-            "warnings": list(record.warnings),
+            "checkpoints": self.checkpoints,
+            "rollback": self.rollback,
+            "recovered": self.recovered,
+            "warnings": list(self._warnings),
             "degraded": self.degraded(),
-            "failure": record.failure,
+            "failure": self.failure,
             "critical_path": path,
             "efficiency": efficiency,
             "addresses": self.addresses,
-            "configuration_digest": record.configuration_digest,
+            "configuration_digest": self.configuration_digest,
         }
 
     def _critical_path(self) -> tuple[list[str], float | None]:
@@ -203,5 +194,5 @@ class EngineView:
             names, seconds = critical_path(edges, took)
             path += names
             length += seconds
-        spent = sum(p["end"] - p["start"] for p in self.record.phases if p["end"] is not None)
+        spent = sum(p["end"] - p["start"] for p in self.phases if p["end"] is not None)
         return path, round(min(1.0, length / spent), 4) if spent > 0 and path else None

@@ -11,21 +11,19 @@ from __future__ import annotations
 import logging
 import math
 import os
+import socket
 import time
 from collections.abc import Callable, MutableMapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from novacron.boot import events
-
-if TYPE_CHECKING:
-    import socket
 
 _log = logging.getLogger("novacron.boot.notify")
 
 _PENDING_LIMIT: Final = 8
 """Messages kept while the socket is full; the oldest goes first, its news being stale."""
 _RESEND_SECONDS: Final = 0.1
-_AIR: Final = 2
+_MARGIN: Final = 2
 """Times what ``Progress.advance`` grants an attempt: here a late datagram would cost the whole node."""
 _FULL: Final = (BlockingIOError, InterruptedError)
 
@@ -33,9 +31,7 @@ _FULL: Final = (BlockingIOError, InterruptedError)
 class Notifier:
     """Speaks to one service manager; silent when there is none. :meth:`close` it."""
 
-    def __init__(
-        self, address: str | None, *, watchdog_seconds: float | None = None, pid: int | None = None
-    ) -> None:
+    def __init__(self, address: str | None, *, watchdog_seconds: float | None = None) -> None:
         """*address*: ``NOTIFY_SOCKET``, a path or an abstract name (``@…``); None is no manager.
         *watchdog_seconds*: how long systemd waits for a sign of life before it kills us."""
         self._address: bytes | str | None = None
@@ -50,7 +46,6 @@ class Notifier:
                     extra={"notify_socket": address},
                 )
         self._watchdog_seconds = watchdog_seconds if self._address is not None else None
-        self._pid: Final = pid if pid is not None else os.getpid()
         self._socket: socket.socket | None = None
         self._pending: list[bytes] = []
         self._ready_status = ""
@@ -95,13 +90,6 @@ class Notifier:
         """Ask for *seconds* from now for the start or stop under way."""
         self._send(f"EXTEND_TIMEOUT_USEC={math.ceil(seconds * 1e6)}")
 
-    def watchdog(self) -> None:
-        self._send("WATCHDOG=1")
-
-    def main_pid(self) -> None:
-        """Say which process is the node, where a wrapper started it."""
-        self._send(f"MAINPID={self._pid}", keep=True)
-
     async def run(self, alive: Callable[[], bool]) -> None:
         """Ping the watchdog while *alive* says so, and resend what found the socket full.
 
@@ -117,12 +105,13 @@ class Notifier:
             interval = self.ping_interval
             if interval is not None and trio.current_time() >= next_ping:
                 if alive():
-                    self.watchdog()
+                    self._send("WATCHDOG=1")
                 next_ping = trio.current_time() + interval
             self._flush()
             wake = math.inf if interval is None else next_ping
             # Also when nothing is pending now: an event may leave something at any moment.
-            await trio.sleep_until(min(wake, trio.current_time() + self._patience()))
+            pause = _RESEND_SECONDS if self._pending else 1.0
+            await trio.sleep_until(min(wake, trio.current_time() + pause))
 
     def listen(self, event: events.Event) -> None:
         """A listener for the engine: turns what happens into messages."""
@@ -136,7 +125,7 @@ class Notifier:
                 )
             case events.ComponentProgress():
                 self._send(
-                    f"EXTEND_TIMEOUT_USEC={math.ceil(_AIR * event.extend * 1e6)}",
+                    f"EXTEND_TIMEOUT_USEC={math.ceil(_MARGIN * event.extend * 1e6)}",
                     status=f"{self._activity}: {event.name}: {event.message}",
                 )
             case events.ComponentRetry():
@@ -167,9 +156,6 @@ class Notifier:
             self._socket.close()
             self._socket = None
 
-    def _patience(self) -> float:
-        return _RESEND_SECONDS if self._pending else 1.0
-
     def _send(self, *lines: str, status: str = "", keep: bool = False) -> None:
         if self._address is None:
             return
@@ -187,8 +173,6 @@ class Notifier:
 
     def _try(self, datagram: bytes) -> bool:
         """Send, or say that the socket is full. Any other trouble counts as sent: see above."""
-        import socket
-
         assert self._address is not None
         try:
             if self._socket is None:

@@ -1,11 +1,10 @@
-"""What the engine must be told; the composition root makes it from the configuration."""
+"""The engine's options; the composition root fills them from the ``boot`` section."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from novacron.boot.schedule import ScheduleName
 from novacron.component import Phase
 from novacron.record import Record
 from novacron.retry import RetryPolicy
@@ -40,7 +39,7 @@ class HealthOptions(Record):
 
 
 class EngineOptions(Record):
-    schedule: ScheduleName = "dataflow"
+    schedule: str = "dataflow"
     max_concurrency: int = 64
     retry: RetryPolicy = RetryPolicy()
     deadlines: Mapping[Phase, float] = DEFAULT_DEADLINES

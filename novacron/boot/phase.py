@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 import trio
 
 from novacron.boot import events
+from novacron.boot.graph import SCHEDULES, within
 from novacron.boot.runtime import Runtime
-from novacron.boot.schedule import SCHEDULES
 from novacron.boot.unit import Unit
 from novacron.component import ComponentState, Criticality, Phase
 from novacron.errors import BootError, TransientError, UnavailableError
@@ -49,17 +49,15 @@ class PhaseRun:
         self._abort = abort
         self._aborted = False
         self._schedule = SCHEDULES[runtime.options.schedule](
-            {u.name: [d.name for d in (*u.requires, *u.wants)] for u in units}
+            within({u.name: [d.name for d in (*u.requires, *u.wants)] for u in units})
         )
         self._queue: deque[Unit] = deque()
         self._starting: set[Unit] = set()
         self._unsettled = len(units)
         self._pumping = False
-        self.started_at = 0.0
         self.done = trio.Event()
 
     def begin(self) -> None:
-        self.started_at = self._runtime.at()
         self._queue.extend(self._units[name] for name in self._schedule.begin())
         self._pump()
         if self._unsettled == 0:
@@ -122,10 +120,9 @@ class PhaseRun:
         cancellation; a critical one of those aborts the boot here.
         """
         self._aborted = True
-        error_for = self._timeout_of
         for unit in self._units.values():
             if unit in self._starting or unit.state is ComponentState.PENDING:
-                error = error_for(unit)
+                error = self._timeout_of(unit)
                 if unit.failure_error is None:
                     unit.note_failure(error, self._runtime.at())
                 if unit.state is ComponentState.PENDING:

@@ -1,13 +1,12 @@
-"""What a boot would do: who starts after whom, when, and how long the worst case takes. Pure."""
+"""``--plan``: the order of a boot, its expected times and its worst case. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
-from novacron.boot.graph import levels
+from novacron.boot.graph import critical_path, finish_times, levels
 from novacron.boot.options import EngineOptions
-from novacron.boot.registry import PHASES, Definition
+from novacron.boot.registry import PHASES, Definition, phase_edges
 from novacron.component import JsonObject
 
 
@@ -21,33 +20,40 @@ def plan(
     *durations*: seconds each component took in an earlier boot; without them the plan knows the
     order and the limits, and ``expected`` is null.
     """
+    by_name = {one.name: one for one in definitions}
+    retry = options.retry
+    sleeping = sum(retry.schedule()) * (1 + retry.jitter)
+    timeout = {
+        name: options.start_timeouts.get(name, one.component.start_timeout)
+        for name, one in by_name.items()
+    }
+    slowest = {name: round(retry.attempts * timeout[name] + sleeping, 3) for name in by_name}
+    took = {name: (durations or {}).get(name, 0.0) for name in by_name}
     phases: list[JsonObject] = []
-    begin = 0.0
-    latest = 0.0
+    begin = latest = 0.0
     for phase in PHASES:
-        members = {d.name: d for d in definitions if d.phase is phase}
-        edges = {n: [x for x in d.dependencies if x in members] for n, d in members.items()}
-        groups = levels(edges)
-        expected = _expected(edges, groups, durations, begin)
+        edges = phase_edges(definitions, phase)
+        ready = {name: begin + end for name, end in finish_times(edges, took).items()}
         components = [
             {
                 "name": name,
                 "level": level,
-                "criticality": str(members[name].criticality),
-                "requires": list(members[name].requires),
-                "wants": list(members[name].wants),
-                "expected_start": expected.get(name, (None, None))[0],
-                "expected_ready": expected.get(name, (None, None))[1],
-                **_worst(members[name], options),
+                "criticality": str(by_name[name].criticality),
+                "requires": list(by_name[name].requires),
+                "wants": list(by_name[name].wants),
+                "expected_start": round(ready[name] - took[name], 6) if durations else None,
+                "expected_ready": round(ready[name], 6) if durations else None,
+                "start_timeout": timeout[name],
+                "attempts": retry.attempts,
+                "worst_case": slowest[name],
             }
-            for level, group in enumerate(groups)
+            for level, group in enumerate(levels(edges))
             for name in group
         ]
         deadline = options.deadlines[phase]
-        worst = min(deadline, _longest_chain(edges, groups, components))
+        worst = min(deadline, critical_path(edges, slowest)[1])
         latest += worst
-        ends = [end for _, end in expected.values() if end is not None]
-        begin = max(ends, default=begin)
+        begin = max(ready.values(), default=begin)
         phases.append(
             {
                 "name": str(phase),
@@ -66,48 +72,6 @@ def plan(
         "worst_case": round(min(latest, options.total), 3),
         "deadline": options.total,
     }
-
-
-def _worst(definition: Definition, options: EngineOptions) -> dict[str, Any]:
-    timeout = options.start_timeouts.get(definition.name, definition.component.start_timeout)
-    attempts = options.retry.attempts
-    sleeping = sum(options.retry.schedule()) * (1 + options.retry.jitter)
-    return {
-        "start_timeout": timeout,
-        "attempts": attempts,
-        "worst_case": round(attempts * timeout + sleeping, 3),
-    }
-
-
-def _longest_chain(
-    edges: Mapping[str, Sequence[str]],
-    groups: Sequence[Sequence[str]],
-    components: Sequence[JsonObject],
-) -> float:
-    worst = {component["name"]: component["worst_case"] for component in components}
-    finish: dict[str, float] = {}
-    for group in groups:
-        for name in group:
-            finish[name] = worst[name] + max((finish[d] for d in edges[name]), default=0.0)
-    return max(finish.values(), default=0.0)
-
-
-def _expected(
-    edges: Mapping[str, Sequence[str]],
-    groups: Sequence[Sequence[str]],
-    durations: Mapping[str, float] | None,
-    begin: float,
-) -> dict[str, tuple[float | None, float | None]]:
-    if not durations:
-        return {}
-    found: dict[str, tuple[float | None, float | None]] = {}
-    finish: dict[str, float] = {}
-    for group in groups:
-        for name in group:
-            start = max((finish[d] for d in edges[name]), default=begin)
-            finish[name] = start + durations.get(name, 0.0)
-            found[name] = (round(start, 6), round(finish[name], 6))
-    return found
 
 
 def as_text(value: JsonObject) -> str:
@@ -137,5 +101,5 @@ def as_text(value: JsonObject) -> str:
     if value["expected"] is not None:
         lines.append(f"Expected, by the last boot's times: {value['expected']:.3f} s.")
     lines.append(f"Worst case: {value['worst_case']:g} s; then the boot is rolled back.")
-    lines.append("A name with ? is a wish: waited for, and done without if it fails.")
+    lines.append("A name with ? is optional: waited for, and done without if it fails.")
     return "\n".join(lines) + "\n"

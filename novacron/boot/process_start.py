@@ -13,18 +13,17 @@ import os
 import time
 from typing import Any, Final
 
+from novacron.record import Record
+
 _NANOSECONDS: Final = 1_000_000_000
 
 
-class ProcessStart:
+class ProcessStart(Record):
     """The start on three clocks. ``uncertainty`` is seconds by which the true start may be later."""
 
-    __slots__ = ("monotonic", "uncertainty", "wall")
-
-    def __init__(self, wall: float, monotonic: float, uncertainty: float) -> None:
-        self.wall: Final = wall
-        self.monotonic: Final = monotonic
-        self.uncertainty: Final = uncertainty
+    wall: float
+    monotonic: float
+    uncertainty: float
 
     def elapsed(self) -> float:
         """Seconds from the process start to now."""

@@ -1,24 +1,25 @@
-"""From component classes to a checked list of definitions, by the type hints of constructors."""
+"""Dependency injection: constructs the components by the type hints of their constructors."""
 
 from __future__ import annotations
 
 import inspect
 import types
 import typing
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from novacron.boot.graph import (
     DuplicateComponentError,
+    Edges,
     GraphError,
     UnknownDependencyError,
     topological_order,
+    within,
 )
 from novacron.component import Component, Criticality, Phase
 from novacron.record import Record
 
 PHASES = tuple(Phase)
-_PHASE_INDEX = {phase: index for index, phase in enumerate(PHASES)}
 
 
 class InjectionError(GraphError):
@@ -28,7 +29,7 @@ class InjectionError(GraphError):
 
 
 class Definition(Record):
-    """What the engine knows of one component: its place in the graph, and the object."""
+    """A constructed component and its place in the graph."""
 
     name: str
     phase: Phase
@@ -42,143 +43,96 @@ class Definition(Record):
         return self.requires + self.wants
 
 
-class Registry:
-    """Collects component classes and the values their constructors may ask for.
+def phase_edges(definitions: Iterable[Definition], phase: Phase) -> Edges:
+    """The dependencies among the components of one phase."""
+    return within({one.name: one.dependencies for one in definitions if one.phase is phase})
 
-    *values* maps a type to the object injected for a parameter of exactly that type.
+
+def construct(
+    components: Iterable[type[Component]],
+    values: Mapping[Any, object],
+    criticality: Mapping[str, Criticality | str] | None = None,
+) -> list[Definition]:
+    """Check the graph of *components*, then call every constructor, dependencies first.
+
+    *values* maps a type to the object that a parameter of exactly that type gets. *criticality*
+    overrides the classes' own, by component name.
+
+    Raises GraphError before anything is constructed.
     """
-
-    def __init__(self, values: Mapping[type, object] | None = None) -> None:
-        self._values: dict[Any, object] = dict(values or {})
-        self._classes: dict[str, type[Component]] = {}
-        self._by_class: dict[type[Component], str] = {}
-
-    def provide(self, kind: Any, value: object) -> None:
-        """Offer *value* to every parameter hinted with exactly *kind*."""
-        self._values[kind] = value
-
-    def add(self, component_class: type[Component]) -> None:
-        """Raises DuplicateComponentError for a name that is taken."""
-        name = component_class.name
-        if name in self._classes:
+    classes: dict[str, type[Component]] = {}
+    for cls in components:
+        if cls.name in classes:
             raise DuplicateComponentError(
-                f"component {name} is registered twice",
-                why=f"by {_where(self._classes[name])} and by {_where(component_class)}",
+                f"component {cls.name} is registered twice",
+                why=f"by {_where(classes[cls.name])} and by {_where(cls)}",
                 remedy="give one of them another name",
             )
-        self._classes[name] = component_class
-        self._by_class[component_class] = name
+        classes[cls.name] = cls
+    overrides = {name: Criticality(value) for name, value in (criticality or {}).items()}
+    for name in overrides.keys() - classes.keys():
+        raise UnknownDependencyError(
+            f"boot.criticality names {name}",
+            why="no such component is registered",
+            remedy="use one of: " + ", ".join(sorted(classes)),
+            key=f"boot.criticality.{name}",
+        )
+    registered = set(classes.values())
+    known = {*registered, *values}
+    parameters = {name: _parameters(cls, known) for name, cls in classes.items()}
+    requires, wants = {}, {}
+    for name, hints in parameters.items():
+        needed = [(kind, optional) for kind, optional in hints.values() if kind in registered]
+        requires[name] = tuple(kind.name for kind, optional in needed if not optional)
+        wants[name] = tuple(kind.name for kind, optional in needed if optional)
+        for kind, _ in needed:
+            _check_phases(classes[name], kind)
 
-    def resolve(
-        self, criticality: Mapping[str, Criticality | str] | None = None
-    ) -> list[Definition]:
-        """Check the graph, then call every constructor, dependencies first.
+    objects = dict(values)
+    found = {}
+    for name in topological_order({name: requires[name] + wants[name] for name in classes}):
+        cls = classes[name]
+        arguments = {key: objects.get(kind) for key, (kind, _) in parameters[name].items()}
+        objects[cls] = component = cls(**arguments)
+        rank = overrides.get(name, cls.criticality)
+        found[name] = Definition(name, cls.phase, rank, requires[name], wants[name], component)
+    return [found[name] for name in classes]
 
-        *criticality* overrides classes by component name.
 
-        Raises:
-          UnknownDependencyError, CycleError, InjectionError: nothing was constructed.
-          ValueError: an override is no class of criticality; nothing was constructed.
-        """
-        overrides = criticality or {}
-        for name in overrides:
-            if name not in self._classes:
-                raise UnknownDependencyError(
-                    f"boot.criticality names {name}",
-                    why="no such component is registered",
-                    remedy="use one of: " + ", ".join(sorted(self._classes)),
-                    key=f"boot.criticality.{name}",
-                )
-        classes = {
-            name: Criticality(overrides.get(name, cls.criticality))
-            for name, cls in self._classes.items()
-        }
-        parameters = {name: self._parameters(cls) for name, cls in self._classes.items()}
-        requires: dict[str, tuple[str, ...]] = {}
-        wants: dict[str, tuple[str, ...]] = {}
-        for name, hints in parameters.items():
-            requires[name] = tuple(h.dependency for h in hints if h.dependency and not h.optional)
-            wants[name] = tuple(h.dependency for h in hints if h.dependency and h.optional)
-        edges = {name: requires[name] + wants[name] for name in self._classes}
-        order = topological_order(edges)
-        self._check_phases(edges)
-        built: dict[str, Component] = {}
-        for name in order:
-            built[name] = self._construct(name, parameters[name], built)
-        return [
-            Definition(
-                name=name,
-                phase=cls.phase,
-                criticality=classes[name],
-                requires=requires[name],
-                wants=wants[name],
-                component=built[name],
-            )
-            for name, cls in self._classes.items()
-        ]
-
-    def _parameters(self, component_class: type[Component]) -> list[_Parameter]:
-        if component_class.__init__ is object.__init__:
-            return []
-        try:
-            hints = typing.get_type_hints(component_class.__init__)
-        except NameError as exc:
+def _parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, bool]]:
+    """The parameters of the constructor that are injected: type, and whether None will do."""
+    try:
+        hints = typing.get_type_hints(cls.__init__)
+    except NameError as exc:
+        raise InjectionError(
+            f"component {cls.name} cannot be constructed",
+            why=f"a hint of its constructor cannot be read: {exc}",
+            remedy="import that type at run time, not only for type checkers",
+        ) from exc
+    found = {}
+    for name, parameter in list(inspect.signature(cls.__init__).parameters.items())[1:]:
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            continue
+        kind, optional = _strip_none(hints.get(name))
+        if kind not in known and parameter.default is not parameter.empty:
+            continue
+        if kind not in known and not optional:
             raise InjectionError(
-                f"component {component_class.name} cannot be constructed",
-                why=f"a hint of its constructor cannot be read: {exc}",
-                remedy="import that type at run time, not only for type checkers",
-            ) from exc
-        found = []
-        for parameter in list(inspect.signature(component_class.__init__).parameters.values())[1:]:
-            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-                continue
-            hint = hints.get(parameter.name)
-            kind, optional = _strip_none(hint)
-            is_component = isinstance(kind, type) and issubclass(kind, Component)
-            dependency = self._by_class.get(kind) if is_component else None
-            known = dependency is not None or kind in self._values
-            has_default = parameter.default is not parameter.empty
-            if not known and not optional and not has_default:
-                raise InjectionError(
-                    f"component {component_class.name} cannot be constructed",
-                    why=f"its parameter {parameter.name} wants {_name_of(hint)}, which nobody provides",
-                    remedy="register that component, provide that value, or make it `| None`",
-                )
-            if not known and has_default:
-                continue
-            found.append(_Parameter(parameter.name, kind, dependency, optional))
-        return found
-
-    def _construct(
-        self, name: str, parameters: Sequence[_Parameter], built: Mapping[str, Component]
-    ) -> Component:
-        arguments = {
-            parameter.name: (
-                built[parameter.dependency]
-                if parameter.dependency is not None
-                else self._values.get(parameter.kind)
+                f"component {cls.name} cannot be constructed",
+                why=f"its parameter {name} wants {_name_of(kind)}, which nobody provides",
+                remedy="register that component, provide that value, or make it `| None`",
             )
-            for parameter in parameters
-        }
-        return self._classes[name](**arguments)
-
-    def _check_phases(self, edges: Mapping[str, Sequence[str]]) -> None:
-        for name, targets in edges.items():
-            phase = self._classes[name].phase
-            for target in targets:
-                if _PHASE_INDEX[self._classes[target].phase] > _PHASE_INDEX[phase]:
-                    raise GraphError(
-                        f"component {name} (phase {phase}) depends on {target}",
-                        why=f"{target} starts in the later phase {self._classes[target].phase}",
-                        remedy="move one of them to another phase",
-                    )
+        found[name] = kind, optional
+    return found
 
 
-class _Parameter(typing.NamedTuple):
-    name: str
-    kind: Any
-    dependency: str | None
-    optional: bool
+def _check_phases(cls: type[Component], dependency: type[Component]) -> None:
+    if PHASES.index(dependency.phase) > PHASES.index(cls.phase):
+        raise GraphError(
+            f"component {cls.name} (phase {cls.phase}) depends on {dependency.name}",
+            why=f"{dependency.name} starts in the later phase {dependency.phase}",
+            remedy="move one of them to another phase",
+        )
 
 
 def _strip_none(hint: Any) -> tuple[Any, bool]:

@@ -1,4 +1,4 @@
-"""Where the last boots' reports lie: ``boot/reports/<UTC time>-<boot id>.json``.
+"""The reports of the last boots: ``boot/reports/<UTC time>-<boot id>.json``.
 
 A report is evidence, so a file that was cut short, zeroed or had a bit flipped is never taken for
 one: each carries a CRC-32, and what does not match goes to the quarantine and is named.
@@ -6,8 +6,6 @@ one: each carries a CRC-32, and what does not match goes to the quarantine and i
 
 from __future__ import annotations
 
-import contextlib
-import json
 import time
 import zlib
 from pathlib import Path
@@ -31,8 +29,6 @@ class ReportNotFoundError(ReportError, NotFoundError):
 class ReportStore:
     """The reports of one data directory. Blocks on the disk: use it in a worker thread."""
 
-    __slots__ = ("_data_directory", "directory", "keep")
-
     def __init__(self, data_directory: DataDirectory, keep: int = 10) -> None:
         """*keep*: reports that stay, newest first (``boot.keep_reports``)."""
         self._data_directory = data_directory
@@ -52,8 +48,7 @@ class ReportStore:
             path = self.directory / f"{self._stamp(report, paths)}-{report.boot_id}.json"
         write_durably(path, encode(report))
         for old in [other for other in paths if other != path][self.keep - 1 :]:
-            with contextlib.suppress(FileNotFoundError):
-                old.unlink()
+            old.unlink(missing_ok=True)
         return path
 
     def paths(self) -> list[Path]:
@@ -142,7 +137,7 @@ class ReportStore:
 
 def encode(report: Report) -> bytes:
     """The report as a file's content: one JSON object, its checksum last."""
-    body = _canonical(report.to_json())
+    body = report.dumps()
     crc = f"{zlib.crc32(body.encode()):08x}"
     return f'{body[:-1]}, "{_CHECKSUM}": "crc32:{crc}"}}\n'.encode()
 
@@ -180,10 +175,6 @@ def _decode(content: bytes, checksum_needed: bool) -> Report:
     if not separator or stored != f"crc32:{zlib.crc32((body + '}').encode()):08x}":
         raise ReportError("cannot read the boot report", why="its checksum does not match")
     return report
-
-
-def _canonical(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False, allow_nan=False)
 
 
 def _format_stamp(epoch: float) -> str:

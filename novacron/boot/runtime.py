@@ -1,29 +1,29 @@
-"""Carries components through their lives: attempts, retries, fallbacks. Decides no policy.
+"""Runs components: attempts, retries, fallbacks. Decides no policy.
 
-One task, a *host*, carries a component from its first attempt until it has been shut down. Whoever
-launches it (a phase of the boot, or the supervisor) is told once, through ``settled``, when the
-start is over, whatever the outcome; ``unit.state`` says which.
+One task runs a component from its first attempt until it has been shut down. The caller of ``launch``
+(a phase of the boot, or the supervisor) is told once, through ``settled``, when the start is over,
+whatever the outcome; ``unit.state`` says which.
 """
 
 from __future__ import annotations
 
-import random as random_module
+import math
 from collections.abc import Awaitable, Callable, Sequence
+from random import random
 
 import trio
 
 from novacron.boot import events
 from novacron.boot.events import Event, describe_error
-from novacron.boot.life import Life, StartTimeoutError
 from novacron.boot.options import EngineOptions
 from novacron.boot.registry import Definition
-from novacron.boot.unit import Unit, link
+from novacron.boot.unit import Invocation, StartTimeoutError, Unit, link
 from novacron.component import ComponentState, Criticality, DegradableComponent
 from novacron.errors import BootError, UnavailableError
 from novacron.retry import Backoff
 
-PATIENCE = 2 / 3
-"""The part of what is left of a phase that a component may use which the node can do without. The
+NONCRITICAL_SHARE = 2 / 3
+"""The share of a phase's remaining time that a component may use unless it is critical. The
 rest is for its fallback and for those that wait for it: a dispensable component that hangs must not
 take indispensable ones down with it."""
 
@@ -48,7 +48,6 @@ class Runtime:
         definitions: Sequence[Definition],
         options: EngineOptions,
         publish: Callable[[Event], None],
-        random: Callable[[], float] = random_module.random,
     ) -> None:
         self.options = options
         self.publish = publish
@@ -56,6 +55,7 @@ class Runtime:
         self.root: trio.Nursery | None = None
         self.origin = 0.0
         self.booting = True
+        self.phase_deadline = math.inf
         self.closing = False
         """The boot was given up or the node stops: phases launch nothing more."""
         self.on_lost: Callable[[Unit, BaseException], None] = lambda unit, error: None
@@ -68,31 +68,38 @@ class Runtime:
     def start_timeout(self, unit: Unit) -> float:
         return self.options.start_timeouts.get(unit.name, unit.component.start_timeout)
 
+    def advance(self, unit: Unit, message: str, extend: float) -> None:
+        """Give the start of *unit* until *extend* seconds from now, within its phase."""
+        if invocation := unit.invocation or unit.fallback:
+            limit = self.phase_deadline if self.booting else math.inf
+            invocation.extend(min(trio.current_time() + extend, limit))
+        self.publish(events.ComponentProgress(unit.name, message, self.at(), extend))
+
     def spawn(self, task: Callable[..., Awaitable[object]], *arguments: object) -> None:
         assert self.root is not None
         self.root.start_soon(task, *arguments)
 
     def launch(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
-        """Start *unit* in a host of its own: at most *attempts* tries before *deadline* (absolute,
+        """Start *unit* in a task of its own: at most *attempts* tries before *deadline* (absolute,
         Trio's clock)."""
-        unit.hosts += 1
+        unit.tasks += 1
         unit.stop_asked = False
         unit.stop_error = None
-        self.spawn(self._host, unit, deadline, attempts, settled)
+        self.spawn(self._run, unit, deadline, attempts, settled)
 
     def launch_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
-        """Serve *unit*'s dependents with less, in a host of its own."""
-        unit.hosts += 1
-        self.spawn(self._host_fallback, unit, deadline, settled)
+        """Serve *unit*'s dependents with less, in a task of its own."""
+        unit.tasks += 1
+        self.spawn(self._run_fallback, unit, deadline, settled)
 
-    async def _host(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
+    async def _run(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
         try:
-            await self._carry(unit, deadline, attempts, settled)
+            await self._attempt(unit, deadline, attempts, settled)
         finally:
-            life, unit.life = unit.life, None
-            self._end_host(unit, life)
+            invocation, unit.invocation = unit.invocation, None
+            self._end_task(unit, invocation)
 
-    async def _carry(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
+    async def _attempt(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
         if unit.stop_asked:
             settled(unit)
             return
@@ -100,7 +107,7 @@ class Runtime:
         latest = deadline
         if unit.criticality is not Criticality.CRITICAL and self.booting:
             now = trio.current_time()
-            latest = now + PATIENCE * (deadline - now)
+            latest = now + NONCRITICAL_SHARE * (deadline - now)
         for number in range(1, attempts + 1):
             unit.tries = number
             began = self.at()
@@ -108,27 +115,27 @@ class Runtime:
                 unit.entered = began
                 if self.booting:
                     unit.started = began
-            if unit.fallback_life is None:
+            if unit.fallback is None:
                 unit.move(ComponentState.STARTING)
             self.publish(events.ComponentEntered(unit.name, unit.phase, number, began))
-            life = unit.life = Life(
+            invocation = unit.invocation = Invocation(
                 unit.name, component.initialize, component.shutdown, component.stop_timeout
             )
 
-            def ready(life: Life = life, number: int = number, began: float = began) -> None:
+            def ready(number: int = number, began: float = began) -> None:
                 self._note_attempt(unit, number, began, "ready", None)
                 self._become_ready(unit)
                 settled(unit)
 
-            await life.run(min(trio.current_time() + self.start_timeout(unit), latest), ready)
-            if life.was_ready:
-                if life.error is not None:
-                    self._lose(unit, life)
+            await invocation.run(min(trio.current_time() + self.start_timeout(unit), latest), ready)
+            if invocation.was_ready:
+                if invocation.error is not None:
+                    self._lose(unit, invocation)
                 return
-            error = life.error or StoppedError(f"{unit.name} was stopped while it started")
+            error = invocation.error or StoppedError(f"{unit.name} was stopped while it started")
             unit.note_failure(error, self.at())
-            self._note_attempt(unit, number, began, _outcome(life), error)
-            if life.cancel_reason is not None:
+            self._note_attempt(unit, number, began, _outcome(invocation), error)
+            if invocation.cancel_reason is not None:
                 break
             if number < attempts and await self._sleep_before_retry(unit, error, latest):
                 continue
@@ -142,7 +149,7 @@ class Runtime:
         delay = unit.backoff.next_delay(trio.current_time())
         if trio.current_time() + delay >= latest:
             return False
-        if unit.fallback_life is None:
+        if unit.fallback is None:
             unit.move(ComponentState.RETRYING)
         self.publish(events.ComponentRetry(unit.name, unit.tries, delay, error, self.at()))
         began = self.at()
@@ -164,7 +171,7 @@ class Runtime:
 
     def _give_up(self, unit: Unit, deadline: float, settled: Settled) -> None:
         assert unit.failure_error is not None
-        if unit.fallback_life is not None:
+        if unit.fallback is not None:
             # A restoration attempt failed; the fallback goes on serving.
             settled(unit)
             return
@@ -180,23 +187,23 @@ class Runtime:
                 unit.lost_at = self.at()
             settled(unit)
 
-    def _lose(self, unit: Unit, life: Life) -> None:
-        assert life.error is not None
+    def _lose(self, unit: Unit, invocation: Invocation) -> None:
+        assert invocation.error is not None
         if unit.stop_asked:
             # What breaks while it is being stopped is a flaw of its stop, not a loss.
-            life.stop_error = life.stop_error or life.error
+            invocation.stop_error = invocation.stop_error or invocation.error
             return
-        unit.note_failure(life.error, self.at())
+        unit.note_failure(invocation.error, self.at())
         unit.start_seconds = None
         unit.lost_at = self.at()
         unit.move(ComponentState.FAILED)
-        self.publish(events.ComponentLost(unit.name, self.at(), life.error))
-        self.on_lost(unit, life.error)
+        self.publish(events.ComponentLost(unit.name, self.at(), invocation.error))
+        self.on_lost(unit, invocation.error)
 
-    async def _host_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
+    async def _run_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
         component = unit.component
         assert isinstance(component, DegradableComponent)
-        life = unit.fallback_life = Life(
+        invocation = unit.fallback = Invocation(
             unit.name,
             component.initialize_fallback,
             component.shutdown_fallback,
@@ -215,25 +222,25 @@ class Runtime:
 
         try:
             limit = min(trio.current_time() + self.start_timeout(unit), deadline)
-            await life.run(limit, ready)
-            unit.fallback_life = None
-            if life.was_ready:
-                if life.error is not None and not unit.stop_asked:
-                    unit.note_failure(life.error, self.at())
+            await invocation.run(limit, ready)
+            unit.fallback = None
+            if invocation.was_ready:
+                if invocation.error is not None and not unit.stop_asked:
+                    unit.note_failure(invocation.error, self.at())
                     unit.move(ComponentState.FAILED)
-                    self.publish(events.ComponentLost(unit.name, self.at(), life.error))
-                    self.on_lost(unit, life.error)
+                    self.publish(events.ComponentLost(unit.name, self.at(), invocation.error))
+                    self.on_lost(unit, invocation.error)
             else:
-                if life.error is not None:
-                    unit.note_failure(life.error, self.at())
-                    self.publish(events.ComponentFailed(unit.name, self.at(), life.error))
+                if invocation.error is not None:
+                    unit.note_failure(invocation.error, self.at())
+                    self.publish(events.ComponentFailed(unit.name, self.at(), invocation.error))
                 if unit.lost_at is None:
                     unit.lost_at = began
                 unit.move(ComponentState.FAILED)
                 settled(unit)
         finally:
-            unit.fallback_life = None
-            self._end_host(unit, life)
+            unit.fallback = None
+            self._end_task(unit, invocation)
 
     def has_fallback(self, unit: Unit) -> bool:
         return unit.criticality is Criticality.DEGRADED and isinstance(
@@ -254,11 +261,11 @@ class Runtime:
                 }
             )
 
-    def _end_host(self, unit: Unit, life: Life | None) -> None:
-        unit.hosts -= 1
-        if life is not None and life.stop_error is not None:
-            unit.stop_error = life.stop_error
-        if unit.hosts == 0:
+    def _end_task(self, unit: Unit, invocation: Invocation | None) -> None:
+        unit.tasks -= 1
+        if invocation is not None and invocation.stop_error is not None:
+            unit.stop_error = invocation.stop_error
+        if unit.tasks == 0:
             if unit.stop_asked:
                 unit.stopped = self.at()
                 if unit.state is not ComponentState.FAILED:
@@ -268,7 +275,7 @@ class Runtime:
                 self.on_ended(unit)
 
 
-def _outcome(life: Life) -> str:
-    if life.cancel_reason is not None:
+def _outcome(invocation: Invocation) -> str:
+    if invocation.cancel_reason is not None:
         return "cancelled"
-    return "timeout" if isinstance(life.error, StartTimeoutError) else "failed"
+    return "timeout" if isinstance(invocation.error, StartTimeoutError) else "failed"

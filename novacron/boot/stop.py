@@ -15,10 +15,9 @@ from collections.abc import Iterable
 import trio
 
 from novacron.boot import events
-from novacron.boot.life import FORCED_STOP, StopTimeoutError
 from novacron.boot.registry import PHASES
 from novacron.boot.runtime import Runtime, StoppedError
-from novacron.boot.unit import Unit
+from novacron.boot.unit import FORCED_STOP, StopTimeoutError, Unit
 from novacron.component import Component, ComponentState, Phase
 
 _log = logging.getLogger("novacron.boot")
@@ -38,7 +37,7 @@ class OrderedStop:
             "the start was given up", why=reason, remedy="start it again when the node is up"
         )
         members = list(runtime.units.values() if units is None else units)
-        self._live = {unit for unit in members if unit.hosts}
+        self._live = {unit for unit in members if unit.tasks}
         self._sequential = runtime.options.schedule == "sequential"
         self._waiting: dict[Unit, int] = {}
         self._asked: set[Unit] = set()
@@ -76,7 +75,7 @@ class OrderedStop:
         for unit in group:
             if unit not in self._waiting:
                 self._waiting[unit] = sum(
-                    1 for d in {*unit.dependents, *unit.wishers} if d in members
+                    1 for d in {*unit.required_by, *unit.wanted_by} if d in members
                 )
         for unit in group:
             if self._waiting[unit] == 0 and unit not in self._asked:
@@ -102,7 +101,7 @@ class OrderedStop:
         if self._forced:
             unit.force_stop()
         allowed = FORCED_STOP if self._forced else unit.component.stop_timeout
-        if unit.fallback_life is not None and unit.life is not None:
+        if unit.fallback is not None and unit.invocation is not None:
             allowed *= 2
         heapq.heappush(
             self._deadlines, (trio.current_time() + allowed + GRACE, next(self._tie), unit)

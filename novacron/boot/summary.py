@@ -1,4 +1,4 @@
-"""The words of a boot for a person: one block when it is READY, one when it failed.
+"""The summary that ends a boot on the terminal: READY, or why it failed.
 
 Plain ANSI, no library: most boots are over before rich could be imported.
 """
@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from novacron.boot import events
+from novacron.record import Record
 
 _COLOURS: Final = {"red": "31", "green": "32", "yellow": "33", "cyan": "36", "dim": "2"}
 _RANK: Final = {"rest": 0, "metrics": 1, "peer": 2}
@@ -16,23 +17,13 @@ _LABEL: Final = 12
 _NARROWEST: Final = 24
 
 
-class Style:
+class Style(Record):
     """How words reach one stream: its width in columns, whether colours, which characters."""
 
-    __slots__ = ("colour", "terminal", "unicode", "width")
-
-    def __init__(
-        self,
-        *,
-        width: int = 80,
-        colour: bool = False,
-        unicode: bool = True,
-        terminal: bool = False,
-    ) -> None:
-        self.width: Final = max(width, _NARROWEST)
-        self.colour: Final = colour
-        self.unicode: Final = unicode
-        self.terminal: Final = terminal
+    width: int = 80
+    colour: bool = False
+    unicode: bool = True
+    terminal: bool = False
 
     def paint(self, words: str, *names: str) -> str:
         """*names*: ``bold`` and the colours."""
@@ -78,15 +69,8 @@ def failed(event: events.BootFailed, style: Style) -> str:
     failure = event.failure
     # Since the process started; the failure's own `elapsed` is that of the last attempt.
     head = style.paint("BOOT FAILED", "bold", "red") + f" after {event.at:.3f} s"
-    where = [
-        words
-        for words in (
-            str(failure.get("component") or ""),
-            f"phase {failure['phase']}" if failure.get("phase") else "",
-            f"attempt {failure['attempt']}" if failure.get("attempt") else "",
-        )
-        if words
-    ]
+    where = [failure["component"]] if failure.get("component") else []
+    where += [f"{name} {failure[name]}" for name in ("phase", "attempt") if failure.get(name)]
     if where:
         head += ": " + ", ".join(where)
     lines = [head, ""]
@@ -104,9 +88,9 @@ def _rolled_back(rollback: Mapping[str, Any] | None, style: Style) -> list[str]:
     if rollback is None:
         return []
     stopped, undone = rollback.get("stopped") or (), rollback.get("undone") or ()
-    words = f"{_count(len(stopped), 'component')} stopped"
+    words = f"{counted(len(stopped), 'component')} stopped"
     if undone:
-        words += f", {_count(len(undone), 'undo step')} ran"
+        words += f", {counted(len(undone), 'undo step')} ran"
     took = rollback.get("took")
     if isinstance(took, int | float):
         words += f", in {took:.3f} s"
@@ -168,5 +152,5 @@ def _sentence(words: str) -> str:
     return words[:1].upper() + words[1:]
 
 
-def _count(number: int, noun: str) -> str:
+def counted(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

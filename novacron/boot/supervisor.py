@@ -1,4 +1,4 @@
-"""What happens when a component that was ready fails at run time.
+"""The supervisor: restarts and restores components that fail at run time.
 
 =========  =====================================================================================
 class      reaction
@@ -10,7 +10,7 @@ degraded   serves on its fallback, if it has one, and is restored in the backgro
 warning    is down, and is restored in the background
 =========  =====================================================================================
 
-Objects stay the same through all of this; whoever depends on one is told by
+Objects stay the same through all of this; dependents are told by
 ``dependency_changed``.
 """
 
@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from novacron.boot import events
-from novacron.boot.health import UnhealthyError
+from novacron.boot.graph import topological_order, within
 from novacron.boot.runtime import Runtime
 from novacron.boot.stop import OrderedStop
 from novacron.boot.unit import Unit
@@ -48,7 +48,7 @@ class Supervisor:
         self._runtime = runtime
         self._stop_node = stop_node
         self._on_restored = on_restored
-        self._restart_turn = trio.Lock()
+        self._restart_lock = trio.Lock()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
@@ -85,11 +85,6 @@ class Supervisor:
             self._notice_soon(unit)
         self._restore_later(unit)
 
-    def unhealthy(self, unit: Unit, error: UnhealthyError) -> None:
-        life = unit.life or unit.fallback_life
-        if life is not None:
-            life.fail(error)
-
     def _notice_soon(self, unit: Unit) -> None:
         self._spawn(self._notify, unit)
 
@@ -112,13 +107,13 @@ class Supervisor:
                     await trio.sleep(unit.backoff.next_delay(trio.current_time()))
                 at_once = False
                 if any(not dependency.serving for dependency in unit.requires):
-                    # Whoever restores that dependency starts this one right after it.
+                    # The task that restores that dependency starts this one right after it.
                     return
                 if await self._start(unit, attempts=1):
                     break
         finally:
             unit.restoring = False
-        await self._welcome_back(unit)
+        await self._restored(unit)
 
     async def _start(self, unit: Unit, attempts: int) -> bool:
         """Whether *unit* serves in full afterwards."""
@@ -135,18 +130,18 @@ class Supervisor:
         await settled.wait()
         return unit.state is ComponentState.READY
 
-    async def _welcome_back(self, unit: Unit) -> None:
+    async def _restored(self, unit: Unit) -> None:
         now = self._runtime.at()
         seconds = now - unit.lost_at if unit.lost_at is not None else 0.0
         unit.lost_at = None
         unit.restorations += 1
-        if unit.fallback_life is not None:
-            unit.fallback_life.stop_requested.set()
+        if unit.fallback is not None:
+            unit.fallback.stop_requested.set()
         self._runtime.publish(events.ComponentRestored(unit.name, now, seconds))
         _log.info("component restored", extra={"component": unit.name, "seconds": seconds})
         await self._on_restored(unit)
         await self._notify(unit)
-        for dependent in unit.dependents:
+        for dependent in unit.required_by:
             if (
                 dependent.state
                 in (ComponentState.SKIPPED, ComponentState.FAILED, ComponentState.DEGRADED)
@@ -156,7 +151,7 @@ class Supervisor:
                 self._restore_later(dependent, at_once=True)
 
     async def _notify(self, unit: Unit) -> None:
-        for neighbour in (*unit.dependents, *unit.wishers):
+        for neighbour in (*unit.required_by, *unit.wanted_by):
             component = neighbour.component
             if (
                 not neighbour.serving
@@ -175,7 +170,7 @@ class Supervisor:
     async def _restart(self, unit: Unit) -> None:
         unit.restoring = True
         try:
-            async with self._restart_turn:
+            async with self._restart_lock:
                 if not unit.serving:
                     await self._restart_with_dependents(unit)
         finally:
@@ -196,7 +191,7 @@ class Supervisor:
             await trio.sleep(delay)
             if await self._start(unit, attempts=1):
                 break
-        await self._welcome_back(unit)
+        await self._restored(unit)
         for dependent in affected:
             await self._start_again(dependent)
 
@@ -222,23 +217,14 @@ class Supervisor:
         found: set[Unit] = set()
         pending = [unit]
         while pending:
-            for dependent in pending.pop().dependents:
-                if dependent not in found and dependent.hosts:
+            for dependent in pending.pop().required_by:
+                if dependent not in found and dependent.tasks:
                     found.add(dependent)
                     pending.append(dependent)
-        order: list[Unit] = []
-        placed: set[Unit] = set()
-
-        def place(member: Unit) -> None:
-            if member in placed:
-                return
-            placed.add(member)
-            for dependency in (*member.requires, *member.wants):
-                if dependency in found:
-                    place(dependency)
-            order.append(member)
-
-        for member in self._runtime.units.values():
-            if member in found:
-                place(member)
-        return order
+        units = self._runtime.units
+        edges = {
+            name: [one.name for one in (*member.requires, *member.wants)]
+            for name, member in units.items()
+            if member in found
+        }
+        return [units[name] for name in topological_order(within(edges))]

@@ -1,23 +1,24 @@
-"""Undoing what outlives the process: after a failed boot, a clean stop, or a crash."""
+"""Records effects that outlive the process, and undoes them after a failed boot, a stop or a crash."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
 from novacron.boot import events
-from novacron.boot.checkpoint import BootState, StateWriteError
-from novacron.boot.events import Event, describe_error
-from novacron.boot.journal import UndoStep
-from novacron.boot.registry import Definition
-from novacron.component import JsonObject, UndoHandler
+from novacron.boot.checkpoint import BootState, writing
+from novacron.boot.events import describe_error
+from novacron.boot.runtime import Runtime
+from novacron.component import JsonObject
 from novacron.errors import BootError, ConflictError
 
 _log = logging.getLogger("novacron.boot")
+
+T = TypeVar("T")
 
 HANDLER_DEADLINE = 30.0
 """Seconds one undo step may take; restoring a database copy is the slowest there is."""
@@ -37,65 +38,31 @@ class JournalledUndoLog:
         self, component: str, kind: str, arguments: Mapping[str, Any], *, until_stop: bool = False
     ) -> str:
         """Raises StateWriteError: the step is not on disk, so the effect must not be made."""
-        async with self._state.turn:
-            try:
-                step = await trio.to_thread.run_sync(
-                    partial(
-                        self._state.journal.owe,
-                        component,
-                        kind,
-                        arguments,
-                        until_stop=until_stop,
-                    )
-                )
-            except OSError as exc:
-                raise _unwritable(exc) from exc
-            return step.id
+        add = partial(self._state.journal.add, component, kind, arguments, until_stop=until_stop)
+        return (await self._write(add)).id
 
     async def discharge(self, step: str) -> None:
-        async with self._state.turn:
-            try:
-                await trio.to_thread.run_sync(self._state.journal.clear, step)
-            except OSError as exc:
-                raise _unwritable(exc) from exc
+        await self._write(partial(self._state.journal.clear, step))
+
+    async def _write(self, change: Callable[[], T]) -> T:
+        async with self._state.lock:
+            with writing("the undo journal cannot be written"):
+                return await trio.to_thread.run_sync(change)
 
 
-def _unwritable(exc: OSError) -> StateWriteError:
-    return StateWriteError(
-        "the undo journal cannot be written",
-        why=exc.strerror or str(exc),
-        remedy="free some space in the data directory, or make it writable",
-        key="system.data_dir",
-    )
+async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], list[JsonObject]]:
+    """Undo the pending steps, last recorded first; returns what was undone and what failed.
 
-
-def handlers_of(definitions: Iterable[Definition]) -> dict[tuple[str, str], UndoHandler]:
-    """Handlers by component name and kind."""
-    return {
-        (definition.name, kind): handler
-        for definition in definitions
-        for kind, handler in type(definition.component).undo_handlers.items()
-    }
-
-
-async def undo(
-    state: BootState,
-    steps: Sequence[UndoStep],
-    handlers: Mapping[tuple[str, str], UndoHandler],
-    publish: Callable[[Event], None],
-    at: Callable[[], float],
-) -> tuple[list[JsonObject], list[JsonObject]]:
-    """Undo *steps*, last recorded first; returns what was undone and what failed.
-
-    A step that failed stays owed. One whose component no longer exists stays owed too: dropping
+    A step that failed stays pending. One whose component no longer exists stays pending too: dropping
     it would forget an effect nobody took back.
     """
     undone: list[JsonObject] = []
     failed: list[JsonObject] = []
-    for step in reversed(steps):
+    for step in reversed(state.journal.pending):
         entry = {"component": step.component, "kind": step.kind}
         error: Exception | None = None
-        handler = handlers.get((step.component, step.kind))
+        unit = runtime.units.get(step.component)
+        handler = unit.component.undo_handlers.get(step.kind) if unit else None
         try:
             if handler is None:
                 raise UndoFailedError(
@@ -112,5 +79,5 @@ async def undo(
             _log.error("undo step failed: %s", exc, extra=entry, exc_info=exc)
         else:
             undone.append(entry)
-        publish(events.UndoRan(step.component, step.kind, at(), error))
+        runtime.publish(events.UndoRan(step.component, step.kind, runtime.at(), error))
     return undone, failed

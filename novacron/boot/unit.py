@@ -1,14 +1,13 @@
-"""What the engine remembers of one component: its place in the graph, its life, its record."""
+"""A component as the engine holds it (:class:`Unit`), and each run of it (:class:`Invocation`)."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 
 from novacron.boot.events import describe_error
-from novacron.boot.life import Life
 from novacron.boot.registry import Definition
 from novacron.component import (
     ComponentState,
@@ -18,7 +17,7 @@ from novacron.component import (
     HealthState,
     JsonObject,
 )
-from novacron.errors import NovaCronError
+from novacron.errors import BootError, LimitError, NovaCronError, TransientError
 from novacron.retry import Backoff
 
 _log = logging.getLogger("novacron.boot")
@@ -27,44 +26,129 @@ _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 UNCHECKED = Health(HealthState.UNKNOWN, "not checked yet")
 
 
+FORCED_STOP = 1.0
+"""Seconds: enough to close a socket or a file, too short to wait for a peer."""
+
+
+class StartTimeoutError(BootError, TransientError):
+    code = "boot.start_timeout"
+
+
+class StopTimeoutError(BootError, LimitError):
+    code = "boot.stop_timeout"
+
+
+Start = Callable[[trio.Nursery], Awaitable[None]]
+Stop = Callable[[], Awaitable[None]]
+
+
+class Invocation:
+    """One run of a component, from entering it to having shut it down.
+
+    Runs *start* under a deadline, keeps the component's nursery open, and runs *stop* once.
+
+    *stop* runs whatever became of *start*, shielded, for at most *stop_timeout* seconds, while the
+    nursery is still open; then the nursery is cancelled. Afterwards ``error`` tells why the invocation
+    ended (None: it was asked to), ``was_ready`` whether it ever served, ``stop_error`` what went
+    wrong in stopping.
+    """
+
+    def __init__(self, name: str, start: Start, stop: Stop, stop_timeout: float) -> None:
+        self.name = name
+        self.was_ready = False
+        self.stopping = False
+        self.error: BaseException | None = None
+        self.stop_error: BaseException | None = None
+        self.cancel_reason: Exception | None = None
+        self.stop_requested = trio.Event()
+        self._start = start
+        self._stop = stop
+        self._stop_timeout = stop_timeout
+        self._start_scope = trio.CancelScope()
+        self._stop_scope: trio.CancelScope | None = None
+
+    async def run(self, deadline: float, on_ready: Callable[[], None]) -> None:
+        """*deadline* is absolute, in Trio's clock. Only cancellation from outside raises."""
+        began = trio.current_time()
+        self._start_scope.deadline = deadline
+        try:
+            async with trio.open_nursery() as nursery:
+                started = False
+                try:
+                    with self._start_scope:
+                        await self._start(nursery)
+                        started = True
+                    if started:
+                        self.was_ready = True
+                        on_ready()
+                        await self.stop_requested.wait()
+                    else:
+                        self.error = self.cancel_reason or StartTimeoutError(
+                            f"{self.name} did not start in time",
+                            why=f"its deadline passed after {trio.current_time() - began:.3f} s",
+                            remedy="see what it waits for in the log, or allow it longer",
+                            key=f"boot.start_timeout.{self.name}",
+                        )
+                except Exception as exc:
+                    self.error = exc
+                finally:
+                    await self._shut_down()
+                    nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            # The component's own tasks failed; cancellation from outside stays what it is.
+            failures, rest = group.split(Exception)
+            if failures is not None and self.error is None:
+                self.error = sole_cause(failures)
+            if rest is not None:
+                raise rest from None
+
+    async def _shut_down(self) -> None:
+        self.stopping = True
+        with trio.CancelScope(
+            shield=True, deadline=trio.current_time() + self._stop_timeout
+        ) as self._stop_scope:
+            try:
+                await self._stop()
+            except Exception as exc:
+                self.stop_error = exc
+        if self._stop_scope.cancelled_caught:
+            self.stop_error = StopTimeoutError(
+                f"{self.name} did not stop in {self._stop_timeout:g} s",
+                why="its deadline passed, or the stop was forced",
+                remedy="see what it waits for in the log",
+            )
+
+    def extend(self, deadline: float) -> None:
+        """Move the start's deadline; moving it back is not an extension and does nothing."""
+        self._start_scope.deadline = max(self._start_scope.deadline, deadline)
+
+    def cancel_start(self, reason: Exception) -> None:
+        """Give up a start that has not finished; *reason* becomes ``error``."""
+        self.cancel_reason = self.cancel_reason or reason
+        self._start_scope.cancel()
+
+    def fail(self, error: Exception) -> None:
+        """End an invocation that is ready because of something found from outside, such as bad health."""
+        if self.error is None and not self.stop_requested.is_set():
+            self.error = error
+        self.stop_requested.set()
+
+    def force(self) -> None:
+        """Cut short a stop under way, and leave a later one :data:`FORCED_STOP` seconds."""
+        if self._stop_scope is not None:
+            self._stop_scope.cancel()
+        self._stop_timeout = min(self._stop_timeout, FORCED_STOP)
+
+
+def sole_cause(error: BaseException) -> BaseException:
+    """The one exception inside nested groups, or the group itself when there are several."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
+
+
 class Unit:
     """Mutable; only the Trio thread touches it. Times are seconds since process start."""
-
-    __slots__ = (
-        "_deep_trouble",
-        "attempts",
-        "backoff",
-        "component",
-        "criticality",
-        "dependents",
-        "eligible",
-        "entered",
-        "failure",
-        "failure_error",
-        "fallback_life",
-        "fell_back",
-        "health",
-        "hosts",
-        "life",
-        "lost_at",
-        "name",
-        "phase",
-        "ready",
-        "requires",
-        "restorations",
-        "restoring",
-        "retry_sleep",
-        "sleep_scope",
-        "start_seconds",
-        "started",
-        "state",
-        "stop_asked",
-        "stop_error",
-        "stopped",
-        "tries",
-        "wants",
-        "wishers",
-    )
 
     def __init__(self, definition: Definition, backoff: Backoff) -> None:
         self.name = definition.name
@@ -73,16 +157,14 @@ class Unit:
         self.component = definition.component
         self.requires: list[Unit] = []
         self.wants: list[Unit] = []
-        self.dependents: list[Unit] = []
-        """Units that require this one."""
-        self.wishers: list[Unit] = []
-        """Units that want this one."""
+        self.required_by: list[Unit] = []
+        self.wanted_by: list[Unit] = []
         self.backoff = backoff
         self.state = ComponentState.PENDING
-        self.life: Life | None = None
-        self.fallback_life: Life | None = None
-        self.hosts = 0
-        """Tasks that carry a life of this component; 0 means nothing of it runs."""
+        self.invocation: Invocation | None = None
+        self.fallback: Invocation | None = None
+        self.tasks = 0
+        """Tasks that run this component; 0 means nothing of it runs."""
         self.stop_asked = False
         self.stop_error: BaseException | None = None
         self.sleep_scope: trio.CancelScope | None = None
@@ -136,7 +218,7 @@ class Unit:
 
     def note_failure(self, error: BaseException, at: float) -> None:
         if not isinstance(error, NovaCronError):
-            # A fault of our own: where it was raised is what whoever mends it has to know.
+            # A fault of our own: the bug report needs the traceback.
             _log.error("%s met an unexpected exception", self.name, exc_info=error)
         self.failure_error = error
         self.health = Health(HealthState.UNHEALTHY, str(error))
@@ -147,19 +229,19 @@ class Unit:
         }
 
     def request_stop(self, reason: Exception) -> None:
-        """Ask everything of this component that runs to end; its hosts do the rest."""
+        """Ask everything of this component that runs to end; its tasks do the rest."""
         self.stop_asked = True
         if self.sleep_scope is not None:
             self.sleep_scope.cancel()
-        for life in (self.life, self.fallback_life):
-            if life is not None:
-                life.cancel_start(reason)
-                life.stop_requested.set()
+        for invocation in (self.invocation, self.fallback):
+            if invocation is not None:
+                invocation.cancel_start(reason)
+                invocation.stop_requested.set()
 
     def force_stop(self) -> None:
-        for life in (self.life, self.fallback_life):
-            if life is not None:
-                life.force()
+        for invocation in (self.invocation, self.fallback):
+            if invocation is not None:
+                invocation.force()
 
     def status(self) -> ComponentStatus:
         return ComponentStatus(
@@ -207,8 +289,8 @@ def link(definitions: list[Definition], make_backoff: Callable[[], Backoff]) -> 
         unit = units[definition.name]
         for name in dict.fromkeys(definition.requires):
             unit.requires.append(units[name])
-            units[name].dependents.append(unit)
+            units[name].required_by.append(unit)
         for name in dict.fromkeys(definition.wants):
             unit.wants.append(units[name])
-            units[name].wishers.append(unit)
+            units[name].wanted_by.append(unit)
     return units

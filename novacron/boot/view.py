@@ -9,6 +9,7 @@ ended shortly after it began: importing rich (35 ms of CPU) would make every qui
 from __future__ import annotations
 
 import json
+import logging
 import os
 import sys
 import time
@@ -21,6 +22,9 @@ from novacron.boot.summary import Style, clean
 
 if TYPE_CHECKING:
     from novacron.boot.live import LiveView
+
+
+_log = logging.getLogger("novacron.boot")
 
 
 class View(ABC):
@@ -79,12 +83,12 @@ class TerminalView(View):
     """The live view while the boot lasts; afterwards only what the operator must know."""
 
     def __init__(
-        self, stream: TextIO, style: Style, *, patience: float = 0.3, live: bool = True
+        self, stream: TextIO, style: Style, *, delay: float = 0.3, live: bool = True
     ) -> None:
-        """*patience*: seconds from the first event before the live view appears. *live* False
+        """*delay*: seconds from the first event before the live view appears. *live* False
         (a terminal that cannot move its cursor) never draws one."""
         super().__init__(stream, style)
-        self._patience = patience
+        self._delay = delay
         self._draws = live
         self._live: LiveView | None = None
         self._booting = True
@@ -93,7 +97,7 @@ class TerminalView(View):
         if isinstance(event, events.BootStarted) and self._draws and self._stream is not None:
             from novacron.boot.live import LiveView
 
-            self._live = LiveView(self._stream, self.style, self._patience)
+            self._live = LiveView(self._stream, self.style, self._delay)
             self._live.start()
         if self._live is not None:
             self._live.listen(event)
@@ -135,7 +139,7 @@ def open_view(
     stream: TextIO | None = None,
     environment: Mapping[str, str] | None = None,
     *,
-    patience: float = 0.3,
+    delay: float = 0.3,
 ) -> View:
     """The view for *format* (``system.log_format``: auto, console, plain, json) on *stream*
     (standard output unless given). ``auto`` is console on a terminal, else plain."""
@@ -150,7 +154,7 @@ def open_view(
         return JsonView(output, style)
     if format == "console" or (format == "auto" and terminal):
         live = terminal and variables.get("TERM", "dumb") not in ("dumb", "unknown", "")
-        return TerminalView(output, style, patience=patience, live=live)
+        return TerminalView(output, style, delay=delay, live=live)
     return PlainView(output, style)
 
 
@@ -206,12 +210,6 @@ def describe(event: events.Event, style: Style) -> str:
             return style.paint(f"{event.name} is down: {_error(event.error)}", "red")
         case events.ComponentRestored():
             return style.paint(f"{event.name} is back after {event.seconds:.1f} s", "green")
-        case _:
-            return _describe_stop(event, style)
-
-
-def _describe_stop(event: events.Event, style: Style) -> str:
-    match event:
         case events.RollbackStarted():
             return f"rolling back: {clean(event.reason)}"
         case events.UndoRan():
@@ -235,12 +233,30 @@ def _describe_stop(event: events.Event, style: Style) -> str:
 
 
 def _error(error: BaseException) -> str:
-    fields = events.describe_error(error)
-    words = fields["what"]
-    if fields["why"]:
-        words += f": {fields['why']}"
-    if fields["remedy"]:
-        words += f". {fields['remedy'][0].upper()}{fields['remedy'][1:]}"
-    if fields["key"]:
-        words += f" [{fields['key']}]"
-    return clean(words)
+    return clean(str(events.as_ours(error)))
+
+
+def log_event(event: events.Event) -> None:
+    """Copy an event to the log, which outlasts the view. ``shown`` keeps it off the terminal."""
+    match event:
+        case events.ComponentRetry():
+            _log.warning(
+                "start failed, next attempt in %.1f s: %s",
+                event.delay,
+                event.error,
+                extra={"component": event.name, "attempt": event.attempt, "shown": True},
+            )
+        case events.ComponentFailed():
+            _log.warning(
+                "start failed: %s", event.error, extra={"component": event.name, "shown": True}
+            )
+        case events.ComponentSkipped():
+            _log.warning(
+                "not started: %s", event.because, extra={"component": event.name, "shown": True}
+            )
+        case events.RollbackStarted():
+            _log.warning("rolling back: %s", event.reason, extra={"shown": True})
+        case events.NodeStopping():
+            _log.info("stopping: %s", event.reason, extra={"shown": True})
+        case events.NodeStopped():
+            _log.info("stopped", extra={"exit_code": event.code, "shown": True})

@@ -1,7 +1,16 @@
-"""Errors as an operator reads them: what failed, why, what to do, which key."""
+"""Failures before the engine runs: their text on the terminal, and their boot report."""
 
 from __future__ import annotations
 
+import json
+import os
+import sys
+from pathlib import Path
+
+from novacron.boot.node_view import EngineView
+from novacron.boot.process_start import ProcessStart
+from novacron.component import JsonObject, NodeState
+from novacron.durable import write_atomically
 from novacron.errors import NovaCronError
 
 
@@ -17,3 +26,24 @@ def explain(error: NovaCronError) -> str:
     if error.key:
         lines.append(f"  key:    {error.key}")
     return "\n".join(lines) + "\n"
+
+
+def new_view(start: ProcessStart) -> EngineView:
+    """The state of a boot that has just begun, under a new id."""
+    return EngineView(os.urandom(16).hex(), os.getpid(), start.wall)
+
+
+def early_report(view: EngineView, start: ProcessStart, error: Exception) -> JsonObject:
+    """The report of a boot that failed with *error* before the engine ran."""
+    view.stage = NodeState.FAILED
+    view.seconds = round(start.elapsed(), 6)
+    view.fail(None, error, view.seconds)
+    return view.report()
+
+
+def write_report(path: Path, report: JsonObject) -> None:
+    """``--report``. A failure to write it is said, and changes nothing else."""
+    try:
+        write_atomically(path, json.dumps(report, indent=2).encode() + b"\n", mode=0o644)
+    except OSError as exc:
+        sys.stderr.write(f"the report was not written to {path}: {exc.strerror or exc}\n")

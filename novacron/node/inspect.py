@@ -9,21 +9,22 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from novacron import exits
+from novacron.boot.plan import as_text, plan
 from novacron.boot.registry import Definition
+from novacron.boot.report_store import ReportStore
 from novacron.component import Criticality, JsonObject
 from novacron.config import LoadedConfiguration, Problem, data_directory_for
 from novacron.config.options import load_beside_node, load_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NovaCronError
 from novacron.lock import check_usable
+from novacron.node.composition import check_component_names, engine_options, resolve
 from novacron.node.failures import explain
-from novacron.node.ready import ReadyFile
+from novacron.node.ready.signal import ReadyFile
 
 
 def check(args: argparse.Namespace) -> int:
     """Validate configuration and graph, and open what a boot would open; nothing is written or started."""
-    from novacron.node.composition import check_component_names, resolve
-
     try:
         loaded = load_from(args)
         check_component_names(loaded)
@@ -105,9 +106,6 @@ def _listed(problems: Iterable[Problem]) -> list[JsonObject]:
 
 
 def show_plan(args: argparse.Namespace) -> int:
-    from novacron.boot.plan import as_text, plan
-    from novacron.node.composition import check_component_names, engine_options, resolve
-
     try:
         loaded = load_from(args)
         check_component_names(loaded)
@@ -125,7 +123,6 @@ def show_plan(args: argparse.Namespace) -> int:
 
 def _durations(data: DataDirectory, loaded: LoadedConfiguration) -> dict[str, float]:
     """Seconds each component took in the newest boot that is readable; empty without one."""
-    from novacron.boot.report_store import ReportStore
 
     for path in ReportStore(data, loaded.settings.boot.keep_reports).paths():
         try:
@@ -143,7 +140,6 @@ def _durations(data: DataDirectory, loaded: LoadedConfiguration) -> dict[str, fl
 
 def analyze(args: argparse.Namespace) -> int:
     from novacron.boot import analysis
-    from novacron.boot.report_store import ReportStore
 
     try:
         loaded = load_beside_node(args)

@@ -6,10 +6,10 @@ import argparse
 import gc
 import json
 import logging
-import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 import trio
@@ -17,15 +17,13 @@ import trio
 from novacron import exits
 from novacron.boot import events
 from novacron.boot.checkpoint import BootState
-from novacron.boot.event_log import log_event
+from novacron.boot.engine import Engine
 from novacron.boot.events import Event
-from novacron.boot.node_view import BootRecord
 from novacron.boot.notify import Notifier
 from novacron.boot.process_start import ProcessStart, span
-from novacron.boot.report import Report
-from novacron.boot.report_store import ReportStore
-from novacron.boot.view import open_view
-from novacron.component import JsonObject, NodeState
+from novacron.boot.undo import JournalledUndoLog
+from novacron.boot.view import log_event, open_view
+from novacron.component import JsonObject, NodeState, NodeView, Progress, UndoLog
 from novacron.config import LoadedConfiguration
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
@@ -35,15 +33,16 @@ from novacron.http import prefetch
 from novacron.lock import DataDirectoryLock
 from novacron.log import bind
 from novacron.log.early import configure
-from novacron.node.composition import Composition, compose, new_boot_id, reload, reload_outcome
-from novacron.node.early_report import early_report, write_report
+from novacron.node.composition import engine_options, resolve
+from novacron.node.failures import early_report, new_view, write_report
 from novacron.node.process_state import ProcessState
-from novacron.node.ready import ReadyFile
+from novacron.node.ready.signal import ReadyFile
+from novacron.node.reload import Outcome, reload
 
 _log = logging.getLogger("novacron.boot")
 
 
-class Session:
+class NodeProcess:
     """Call :meth:`run` once."""
 
     def __init__(
@@ -58,16 +57,14 @@ class Session:
         self._loaded = loaded
         self._data = data
         self._start = start
-        self._record = BootRecord(new_boot_id(), os.getpid(), start.wall)
-        self._record.prelude = list(prelude)
-        self._process_state = ProcessState(data, self._record.boot_id)
+        self._node = new_view(start)
+        self._node.prelude = list(prelude)
+        self._process_state = ProcessState(data, self._node.boot_id)
         self._notifier = Notifier.from_environment()
         system = loaded.settings.system
         configure(system.log_level, system.log_format)
-        bind(boot_id=self._record.boot_id)
+        bind(boot_id=self._node.boot_id)
         self._view = open_view(system.log_format)
-        self._store = ReportStore(data, loaded.settings.boot.keep_reports)
-        self._composition: Composition | None = None
         self._degraded = False
 
     def run(self) -> int:
@@ -75,20 +72,16 @@ class Session:
         try:
             ready_file = ReadyFile(Path(self._args.ready_file) if self._args.ready_file else None)
             ready_file.check()
-            lock = DataDirectoryLock(self._data, self._record.boot_id)
-            try:
+            with ExitStack() as stack:
+                stack.callback(DataDirectoryLock(self._data, self._node.boot_id).release)
                 # Before anything can fail. Without the lock it may be the file of a node that runs.
                 ready_file.clear()
-                state = BootState(self._data, self._record.boot_id)
-                try:
-                    return self._boot(state)
-                finally:
-                    state.close()
-            finally:
-                lock.release()
+                self._state = BootState(self._data, self._node.boot_id)
+                stack.callback(self._state.close)
+                return self._boot(ready_file)
         except BootError as exc:
             # Before the engine runs nothing was entered, so there is nothing to roll back.
-            report = early_report(self._record, self._start, exc)
+            report = early_report(self._node, self._start, exc)
             if self._args.report:
                 write_report(Path(self._args.report), report)
             self._publish(events.BootFailed(report["seconds"], report["failure"]))
@@ -97,24 +90,30 @@ class Session:
             self._view.close()
             self._notifier.close()
 
-    def _boot(self, state: BootState) -> int:
-        ready_file = Path(self._args.ready_file) if self._args.ready_file else None
-        self._composition = compose(
-            self._loaded,
-            self._data,
-            self._record,
-            state,
+    def _boot(self, ready_file: ReadyFile) -> int:
+        loaded, data, node = self._loaded, self._data, self._node
+        undo = JournalledUndoLog(self._state)
+        node.configuration_digest = loaded.digest
+        self._state.describe_configuration(loaded.digest, loaded.as_dict())
+        self._engine = Engine(
+            resolve(
+                loaded, data, {NodeView: node, Progress: node, UndoLog: undo, ReadyFile: ready_file}
+            ),
+            engine_options(loaded.settings),
+            node,
             publish=self._publish,
+            state=self._state,
             save_report=self._save_report,
             elapsed=self._start.elapsed,
-            ready_file=ReadyFile(ready_file),
+            data_dir=str(data.root),
+            log_file=str(data.log / "novacron.log") if loaded.settings.system.log_file else None,
         )
         began = self._start.elapsed()
         # Here and not in a thread beside the first phases: the two would only take the interpreter
         # from each other.
         prefetch()
-        self._record.prelude += [
-            span("composition", self._record.prelude[-1]["end"], began),
+        self._node.prelude += [
+            span("composition", self._node.prelude[-1]["end"], began),
             span("libraries", began, self._start.elapsed()),
         ]
         try:
@@ -130,23 +129,19 @@ class Session:
         """What the process ends with when the engine ended with *code*."""
         if not self._args.exit_when_ready:
             return code
-        if self._record.ready_seconds is None:
+        if self._node.ready_seconds is None:
             return exits.FAILED
         return exits.DEGRADED if code == 0 and self._degraded else code
 
     async def _serve(self) -> int:
-        assert self._composition is not None
-        engine = self._composition.engine
         async with trio.open_nursery() as nursery:
             await nursery.start(self._signals)
-            nursery.start_soon(self._notifier.run, self._composition.view.alive)
-            code = await engine.run()
+            nursery.start_soon(self._notifier.run, self._node.alive)
+            code = await self._engine.run()
             nursery.cancel_scope.cancel()
         return code
 
     async def _signals(self, task_status: trio.TaskStatus[None]) -> None:
-        assert self._composition is not None
-        engine = self._composition.engine
         stopping = False
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as received:
             task_status.started()
@@ -156,22 +151,21 @@ class Session:
                     await self._reload()
                 elif stopping:
                     _log.warning("%s again: the stop is forced", name)
-                    engine.request_force()
+                    self._engine.request_force()
                 else:
                     stopping = True
-                    engine.request_stop(name)
+                    self._engine.request_stop(name)
                     await self._process_state.stopping()
 
     async def _reload(self) -> None:
-        assert self._composition is not None
-        if self._record.state is not NodeState.READY:
+        if self._node.stage is NodeState.READY:
+            self._notifier.reloading()
+            outcome = await reload(self._engine, self._state)
+            self._notifier.ready()
+        else:
             _log.warning("SIGHUP ignored: the node is not READY")
-            await self._process_state.reloaded(reload_outcome(problem="the node is not READY"))
-            return
-        self._notifier.reloading()
-        outcome = await reload(self._composition)
-        self._notifier.ready()
-        await self._process_state.reloaded(outcome)
+            outcome = Outcome(problem="the node is not READY")
+        await self._process_state.reloaded(outcome._asdict())
 
     def _publish(self, event: Event) -> None:
         if isinstance(event, events.NodeStopped):
@@ -189,8 +183,7 @@ class Session:
 
     def _sign_log(self) -> None:
         """From now on every line says which node it is of."""
-        assert self._composition is not None
-        identity = self._composition.engine.runtime.units[Identity.name].component
+        identity = self._engine.runtime.units[Identity.name].component
         assert isinstance(identity, Identity)
         bind(node_id=identity.node_id)
 
@@ -203,10 +196,15 @@ class Session:
         gc.freeze()
         gc.enable()
         if self._args.exit_when_ready:
-            assert self._composition is not None
-            self._composition.engine.request_stop("--exit-when-ready")
+            self._engine.request_stop("--exit-when-ready")
 
     def _save_report(self, report: JsonObject) -> str | None:
         if self._args.report:
             write_report(Path(self._args.report), report)
-        return str(self._store.write(Report(report)))
+        # Imported here, after READY.
+        from novacron.boot.report import Report
+        from novacron.boot.report_store import ReportStore
+
+        return str(
+            ReportStore(self._data, self._loaded.settings.boot.keep_reports).write(Report(report))
+        )

@@ -24,7 +24,7 @@ class ProcessState:
         self._state: JsonObject = {"boot_id": boot_id, "stopping": False, "reloads": 0}
 
     async def reloaded(self, outcome: JsonObject) -> None:
-        """Tell how a reload went: what :func:`novacron.node.composition.reload` returns."""
+        """Publish the fields of a :class:`novacron.node.reload.Outcome`."""
         await self._write(reloads=self._state["reloads"] + 1, reload=outcome)
 
     async def stopping(self) -> None:
@@ -36,7 +36,7 @@ class ProcessState:
             self._path.unlink()
 
     async def _write(self, **changes: Any) -> None:
-        import trio  # Who only reads it does without.
+        import trio  # Commands that only read the file do without.
 
         self._state |= changes
         content = json.dumps(self._state).encode() + b"\n"

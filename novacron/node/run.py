@@ -1,4 +1,4 @@
-"""Booting for real: which configuration, and what to say when there is none."""
+"""The first step of a boot: load the configuration, or say why it cannot be used."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from novacron.config.loading import restore
 from novacron.config.options import find_data_directory, load_from, overrides_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError, NotFoundError
-from novacron.node.failures import explain
+from novacron.node.failures import early_report, explain, new_view, write_report
 from novacron.sealed import DamagedFileError, read_sealed
 
 
@@ -50,20 +50,18 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
                 "The last configuration that worked can be booted with --last-known-good.\n"
             )
         if args.report:
-            from novacron.node.early_report import write_early_report
-
-            write_early_report(Path(args.report), start, exc)
+            write_report(Path(args.report), early_report(new_view(start), start, exc))
         return exits.CONFIG
     prelude.append(span("configuration", prelude[-1]["end"], start.elapsed()))
-    from novacron.node.process import Session
+    from novacron.node.process import NodeProcess
 
     prelude.append(span("components", prelude[-1]["end"], start.elapsed()))
-    return Session(args, loaded, data, start, prelude).run()
+    return NodeProcess(args, loaded, data, start, prelude).run()
 
 
 def _remove_stale(ready_file: Path) -> None:
     """Remove *ready_file* if the node that wrote it is gone: this boot may fail before it has the lock, and
-    who waits for the file must not find it meanwhile."""
+    a script that waits for the file must not find it meanwhile."""
     try:
         pid = int(json.loads(ready_file.read_bytes())["pid"])
         if pid != os.getpid():  # In a container it is often the same.

@@ -17,6 +17,7 @@ import pytest
 import trio
 
 from novacron.api import Api
+from novacron.boot.node_view import EngineView
 from novacron.boot.report import Report
 from novacron.boot.report_store import ReportStore
 from novacron.cache import Cache
@@ -208,13 +209,7 @@ async def test_new_rate_limits_apply_without_a_restart(node: Node) -> None:
 
 
 async def test_kept_boot_reports_can_be_listed_and_read(node: Node) -> None:
-    report = Report.new(
-        boot_id="3a5c1c52-77aa-4b58-b4b0-1f0dbb43a3a1",
-        pid=1,
-        started=1_700_000_000.0,
-        schedule="dataflow",
-        max_concurrency=64,
-    )
+    report = Report(EngineView("3a5c1c52-77aa-4b58-b4b0-1f0dbb43a3a1", 1, 1_700_000_000.0).report())
     await trio.to_thread.run_sync(ReportStore(node.directory).write, report)
     secret = await node.token(Role.VIEWER)
     async with (

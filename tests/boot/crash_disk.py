@@ -66,7 +66,7 @@ class CrashDisk:
     def __init__(self, root: Path) -> None:
         self.operations: list[tuple[Any, ...]] = []
         self._root = root
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._before = read_tree(root)
         self._inodes = {
             path: number
@@ -145,7 +145,7 @@ class CrashDisk:
 
     def _wrap_open(self, real: Callable[..., int]) -> Callable[..., int]:
         def wrapped(path: Any, flags: int, *rest: Any, **more: Any) -> int:
-            with self._turn:
+            with self._lock:
                 descriptor = real(path, flags, *rest, **more)
                 name = self._relative(path, more.get("dir_fd"))
                 if name is None:
@@ -165,7 +165,7 @@ class CrashDisk:
 
     def _wrap_close(self, real: Callable[[int], None]) -> Callable[[int], None]:
         def wrapped(descriptor: int) -> None:
-            with self._turn:
+            with self._lock:
                 self._files.pop(descriptor, None)
                 real(descriptor)
 
@@ -173,7 +173,7 @@ class CrashDisk:
 
     def _wrap_write(self, real: Callable[..., int]) -> Callable[..., int]:
         def wrapped(descriptor: int, data: bytes) -> int:
-            with self._turn:
+            with self._lock:
                 written = real(descriptor, data)
                 if descriptor in self._files:
                     number, offset = self._files[descriptor]
@@ -185,7 +185,7 @@ class CrashDisk:
 
     def _wrap_pwrite(self, real: Callable[..., int]) -> Callable[..., int]:
         def wrapped(descriptor: int, data: bytes, offset: int) -> int:
-            with self._turn:
+            with self._lock:
                 written = real(descriptor, data, offset)
                 if descriptor in self._files:
                     number = self._files[descriptor][0]
@@ -196,7 +196,7 @@ class CrashDisk:
 
     def _wrap_ftruncate(self, real: Callable[..., None]) -> Callable[..., None]:
         def wrapped(descriptor: int, size: int) -> None:
-            with self._turn:
+            with self._lock:
                 real(descriptor, size)
                 if descriptor in self._files:
                     self.operations.append(("truncate", self._files[descriptor][0], size))
@@ -205,7 +205,7 @@ class CrashDisk:
 
     def _wrap_sync(self, real: Callable[[int], None]) -> Callable[[int], None]:
         def wrapped(descriptor: int) -> None:
-            with self._turn:
+            with self._lock:
                 if descriptor in self._files:
                     self.operations.append(("sync", self._files[descriptor][0]))
 
@@ -213,7 +213,7 @@ class CrashDisk:
 
     def _wrap_rename(self, real: Callable[..., None]) -> Callable[..., None]:
         def wrapped(source: Any, target: Any, **more: Any) -> None:
-            with self._turn:
+            with self._lock:
                 real(source, target, **more)
                 old, new = self._both(source, target, more)
                 self._names[new] = self._names.pop(old)
@@ -223,7 +223,7 @@ class CrashDisk:
 
     def _wrap_link(self, real: Callable[..., None]) -> Callable[..., None]:
         def wrapped(source: Any, target: Any, **more: Any) -> None:
-            with self._turn:
+            with self._lock:
                 real(source, target, **more)
                 old, new = self._both(source, target, more)
                 self._names[new] = self._names[old]
@@ -240,7 +240,7 @@ class CrashDisk:
 
     def _wrap_unlink(self, real: Callable[..., None]) -> Callable[..., None]:
         def wrapped(path: Any, **more: Any) -> None:
-            with self._turn:
+            with self._lock:
                 real(path, **more)
                 name = self._relative(path, more.get("dir_fd"))
                 if name is not None:
@@ -251,7 +251,7 @@ class CrashDisk:
 
     def _wrap_mkdir(self, real: Callable[..., None]) -> Callable[..., None]:
         def wrapped(path: Any, *rest: Any, **more: Any) -> None:
-            with self._turn:
+            with self._lock:
                 real(path, *rest, **more)
                 name = self._relative(path, more.get("dir_fd"))
                 if name is not None:

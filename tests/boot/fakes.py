@@ -8,7 +8,7 @@ import trio
 
 from novacron.boot.engine import Engine
 from novacron.boot.events import Event
-from novacron.boot.node_view import BootRecord, EngineView
+from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions
 from novacron.boot.registry import Definition
 from novacron.component import Component, Criticality, DegradableComponent, Phase
@@ -119,7 +119,7 @@ class Stage:
         **engine_arguments: object,
     ) -> None:
         self.events: list[Event] = []
-        self.view = EngineView(BootRecord("test", 1, 0.0))
+        self.view = EngineView("test", 1, 0.0)
 
         def publish(event: Event) -> None:
             self.events.append(event)

@@ -143,7 +143,7 @@ def retried_report() -> Report:
     for checkpoint in report.checkpoints[2:]:
         checkpoint["at"] += shift
     report.data["degraded"] = [{"name": "cache", "why": "cannot reach the cache"}]
-    return Report.from_json(report.to_json())
+    return Report.from_json(report.data)
 
 
 def failed_report() -> Report:
@@ -220,4 +220,4 @@ def random_report(components: int, seed: int) -> Report:
         {"name": "imports", "start": 0.021, "end": 0.19},
         {"name": "configuration", "start": 0.19, "end": 0.2},
     ]
-    return Report.from_json(report.to_json())
+    return Report.from_json(report.data)

@@ -41,8 +41,8 @@ def open_state(data: DataDirectory, boot_id: str = "b1", digest: str = "d1") -> 
     return state
 
 
-def owed(state: BootState) -> list[str]:
-    return [step.kind for step in state.journal.owed]
+def pending(state: BootState) -> list[str]:
+    return [step.kind for step in state.journal.pending]
 
 
 def crashed(data: DataDirectory) -> None:
@@ -50,10 +50,10 @@ def crashed(data: DataDirectory) -> None:
     state = open_state(data)
     state.remember_known_good()
     state.write_checkpoint(INIT_START, [])
-    state.journal.owe("part", "permanent", {}, until_stop=False)
-    state.journal.owe("part", "long", {}, until_stop=True)
+    state.journal.add("part", "permanent", {}, until_stop=False)
+    state.journal.add("part", "long", {}, until_stop=True)
     state.write_checkpoint(CHECKPOINTS[2], ["part"])
-    state.journal.owe("part", "short", {}, until_stop=False)
+    state.journal.add("part", "short", {}, until_stop=False)
     state.close()
 
 
@@ -92,10 +92,10 @@ def test_a_copy_undoes_in_its_own_directory_alone(
     state.describe_configuration("d1", {"system": {"data_dir": str(data.root)}})
     state.write_checkpoint(INIT_START, [])
     inside, outside = {"path": str(data.run / "node.json")}, {"path": str(tmp_path / "elsewhere")}
-    state.journal.owe("part", "long", inside, until_stop=True)
+    state.journal.add("part", "long", inside, until_stop=True)
     state.write_checkpoint(CHECKPOINTS[2], ["part"])
-    state.journal.owe("part", "short", inside, until_stop=False)
-    state.journal.owe("part", "outside", outside, until_stop=False)
+    state.journal.add("part", "short", inside, until_stop=False)
+    state.journal.add("part", "outside", outside, until_stop=False)
     state.close()
     if says != "the checkpoint":
         path = data.boot / "checkpoint.json"
@@ -109,18 +109,18 @@ def test_a_copy_undoes_in_its_own_directory_alone(
     found = BootState(copy, "b2")
     here = BootState(data, "b3")
 
-    assert [step.arguments["path"] for step in found.journal.owed] == [
+    assert [step.arguments["path"] for step in found.journal.pending] == [
         str(copy.run / "node.json")
     ] * 2
     [message] = found.quarantined
     assert "outside of part was not undone" in message
-    assert owed(here) == ["long", "short", "outside"]
+    assert pending(here) == ["long", "short", "outside"]
 
 
 def test_the_first_boot_finds_nothing(data: DataDirectory) -> None:
     state = open_state(data)
 
-    assert (state.previous, owed(state), state.known_good()) == (None, [], None)
+    assert (state.previous, pending(state), state.known_good()) == (None, [], None)
     assert not state.stopped_in_order
     assert not state.differs_from_known_good()
     assert list(data.boot.iterdir()) == []
@@ -149,7 +149,7 @@ def test_a_crash_leaves_the_steps_since_the_checkpoint_and_the_long_ones(
     crashed(data)
     state = open_state(data, "b2")
 
-    assert owed(state) == ["long", "short"]
+    assert pending(state) == ["long", "short"]
     assert state.quarantined == []
     state.close()
 
@@ -159,8 +159,8 @@ def test_a_checkpoint_alone_makes_earlier_steps_permanent_whatever_the_journal_s
     data: DataDirectory, name: str
 ) -> None:
     state = open_state(data)
-    state.journal.owe("part", "short", {}, until_stop=False)
-    state.journal.owe("part", "long", {}, until_stop=True)
+    state.journal.add("part", "short", {}, until_stop=False)
+    state.journal.add("part", "long", {}, until_stop=True)
     before = (data.boot / "undo.journal").read_bytes()
     state.write_checkpoint(name, [])
     state.close()
@@ -168,7 +168,7 @@ def test_a_checkpoint_alone_makes_earlier_steps_permanent_whatever_the_journal_s
     (data.boot / "undo.journal").write_bytes(before)
     state = open_state(data, "b2")
 
-    assert owed(state) == ["long"]
+    assert pending(state) == ["long"]
     state.close()
 
 
@@ -181,19 +181,19 @@ def test_what_could_not_be_undone_stays_owed_after_the_end(data: DataDirectory, 
     state = open_state(data, "b3")
 
     assert state.stopped_in_order
-    assert owed(state) == ["long", "short"]
+    assert pending(state) == ["long", "short"]
     state.close()
 
 
 def test_an_ordered_end_leaves_nothing(data: DataDirectory) -> None:
     crashed(data)
     state = open_state(data, "b2")
-    for step in state.journal.owed:
+    for step in state.journal.pending:
         state.journal.clear(step.id)
     state.write_checkpoint(STOPPED, [])
     state.close()
 
-    assert owed(BootState(data, "b3")) == []
+    assert pending(BootState(data, "b3")) == []
     assert (data.boot / "undo.journal").read_bytes() == b"end 00000000\n"
 
 
@@ -219,10 +219,10 @@ def test_every_damage_is_quarantined_and_named_and_the_boot_goes_on(
         assert box.read_bytes() == damaged
         if name == "checkpoint.json":
             assert state.previous is None
-            assert set(owed(state)) == {"permanent", "long", "short"}
+            assert set(pending(state)) == {"permanent", "long", "short"}
         else:
-            assert "long" in owed(state)
-            assert "permanent" not in owed(state)
+            assert "long" in pending(state)
+            assert "permanent" not in pending(state)
         assert (state.known_good() is None) is (name == "last-known-good.json")
         state.write_checkpoint(INIT_START, [])
         state.remember_known_good()
@@ -242,7 +242,7 @@ def test_all_three_zeroed_at_once_is_a_boot_with_three_reports(data: DataDirecto
     state = open_state(data, "b2")
 
     assert [text.split()[0] for text in state.quarantined] == [FILES[0], FILES[2], FILES[1]]
-    assert owed(state) == []
+    assert pending(state) == []
     state.close()
 
 
@@ -255,7 +255,7 @@ def test_a_crash_between_the_quarantine_of_the_journal_and_its_repair_loses_noth
     data.quarantine_copy(path)
     state = open_state(data, "b2")
 
-    assert owed(state) == ["long", "short"]
+    assert pending(state) == ["long", "short"]
     assert len(list(data.quarantine_area.iterdir())) == 2
     state.close()
 
@@ -330,12 +330,12 @@ def test_a_checkpoint_on_a_full_disk_names_file_cause_and_remedy_and_the_old_one
     assert caught.value.why == "No space left on device"
     assert "free some space" in caught.value.remedy
     assert caught.value.retryable
-    assert owed(state) == ["long", "short"]
+    assert pending(state) == ["long", "short"]
     state.close()
     again = BootState(data, "b3")
     assert again.previous is not None
     assert again.previous["boot_id"] == "b1"
-    assert owed(again) == ["long", "short"]
+    assert pending(again) == ["long", "short"]
 
 
 def test_a_known_good_configuration_on_a_full_disk_is_a_failure_with_a_remedy(

@@ -19,8 +19,8 @@ import trio
 from novacron.boot.checkpoint import CHECKPOINTS, INIT_START, BootState
 from novacron.boot.engine import Engine
 from novacron.boot.events import Event
-from novacron.boot.node_view import BootRecord, EngineView
-from novacron.boot.registry import Registry
+from novacron.boot.node_view import EngineView
+from novacron.boot.registry import construct
 from novacron.boot.undo import JournalledUndoLog
 from novacron.component import (
     Announcer,
@@ -149,20 +149,19 @@ def boot(root: Path, number: int, *, fails: bool = False) -> tuple[int, JsonObje
     """Boot and stop a node whose data directory and effects lie below *root*."""
     data = DataDirectory(root / "data")
     boot_id = f"boot{number}"
-    view = EngineView(BootRecord(boot_id, 1, 0.0))
+    view = EngineView(boot_id, 1, 0.0)
     lock = DataDirectoryLock(data, boot_id)
     state = BootState(data, boot_id)
     try:
-        registry = Registry({Effects: Effects(root, fails), UndoLog: JournalledUndoLog(state)})
-        for part in (Migration, Claim, Link, Signal):
-            registry.add(part)
+        values = {Effects: Effects(root, fails), UndoLog: JournalledUndoLog(state)}
+        parts = construct((Migration, Claim, Link, Signal), values)
         state.describe_configuration("digest", {"key": "value"})
 
         def publish(event: Event) -> None:
             if event.kind == "node_ready":
                 engine.request_stop("test")
 
-        engine = Engine(registry.resolve(), QUICK, view, publish=publish, state=state)
+        engine = Engine(parts, QUICK, view, publish=publish, state=state)
         code = trio.run(engine.run)
     finally:
         state.close()
@@ -209,7 +208,7 @@ def allowed_undos(tree: Tree) -> dict[str, int]:
     except DamagedFileError:
         return allowed
     if checkpoint["boot_id"] != "boot1":
-        # Nothing of the boot that died can be owed before its first checkpoint.
+        # Nothing of the boot that died can be pending before its first checkpoint.
         return dict.fromkeys(allowed, 0)
     reached = checkpoint["checkpoint"]
     position = CHECKPOINTS.index(reached) if reached in CHECKPOINTS else None
@@ -314,7 +313,7 @@ def test_the_recovery_itself_can_die_after_any_operation(
     first = record(root, 1)
     start = [op[2] for op in first.operations if op[0] == "rename"].index("version")
     renames = [i for i, op in enumerate(first.operations) if op[0] == "rename"]
-    # Somewhere between the first effect and the last checkpoint, where something is owed.
+    # Somewhere between the first effect and the last checkpoint, where something is pending.
     cut = rng.randrange(renames[start], renames[-3])
     crashed = first.after(cut, rng.choice(list(VARIANTS)))
     root.rename(tmp_path / "first")

@@ -15,7 +15,7 @@ from tests.sampling import share
 
 
 def test_no_truncation_zeroing_or_flipped_bit_changes_what_a_report_says(tmp_path: Path) -> None:
-    original = failed_report().to_json()
+    original = failed_report().data
     content = encode(failed_report())
     path = tmp_path / "report.json"
     everything = [*truncations(content), *zeroings(content), *bit_flips(content)]
@@ -28,7 +28,7 @@ def test_no_truncation_zeroing_or_flipped_bit_changes_what_a_report_says(tmp_pat
         except ReportError:
             continue
         believed += 1
-        assert report.to_json() == original
+        assert report.data == original
     assert believed < len(tried) / 100
 
 

@@ -237,7 +237,7 @@ async def test_the_boot_ends_at_the_phase_deadline_when_a_critical_component_han
     assert await stage.engine.run() == 1
     assert trio.current_time() - began == pytest.approx(20.0)
     assert (fake.entered, fake.stopped, never.entered) == (1, 1, 0)
-    [phase] = [p for p in stage.view.record.phases if p["name"] == "core"]
+    [phase] = [p for p in stage.view.phases if p["name"] == "core"]
     assert phase["outcome"] == "failed"
 
 
@@ -245,7 +245,7 @@ async def test_progress_extends_a_start_but_never_past_the_phase(autojump_clock:
     async def slow(fake: Fake, nursery: trio.Nursery) -> None:
         for step in range(15):
             await trio.sleep(1)
-            stage.engine.progress("a", f"step {step}", 5.0)
+            stage.engine.view.advance("a", f"step {step}", extend=5.0)
 
     fake = Fake("a", [], start=slow)
     stage = Stage([define(fake)], QUICK, stop_when_ready)

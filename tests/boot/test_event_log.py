@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from novacron.boot.event_log import log_event
+from novacron.boot.view import log_event
 from tests.boot.fakes import QUICK, Broken, Criticality, Fake, Flaky, Stage, define, failing
 
 

@@ -43,7 +43,7 @@ def test_an_event_is_json_and_carries_all_its_fields(event: events.Event) -> Non
     record = json.loads(json.dumps(event.as_json()))
     assert record["event"] == event.kind
     assert record["at"] == event.at
-    assert set(type(event).__slots__) <= set(record)
+    assert set(event._fields) <= set(record)
     assert repr(event).startswith(type(event).__name__ + "(")
 
 

@@ -121,7 +121,7 @@ class Cell:
         for step in range(6):
             await trio.sleep(1)
             if self.engine is not None:
-                self.engine.progress(fake.name, f"step {step}", 2.0)
+                self.engine.view.advance(fake.name, f"step {step}", extend=2.0)
 
     def signal(self) -> None:
         assert self.engine is not None

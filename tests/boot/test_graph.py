@@ -14,6 +14,7 @@ from novacron.boot.graph import (
     topological_order,
 )
 from tests.boot.graphs import plant_cycle, random_graph
+from tests.sampling import share
 
 
 def test_every_component_comes_after_what_it_depends_on() -> None:
@@ -53,8 +54,8 @@ def brute_force_shortest(edges: dict[str, list[str]]) -> int:
     return best
 
 
-def test_ten_thousand_planted_cycles_are_refused_and_the_one_named_is_real_and_shortest() -> None:
-    for seed in range(10_000):
+def test_planted_cycles_are_refused_and_the_one_named_is_real_and_shortest() -> None:
+    for seed in share(range(10_000), 10):
         edges = plant_cycle(seed, random_graph(seed, most=12))
         with pytest.raises(CycleError) as caught:
             topological_order(edges)

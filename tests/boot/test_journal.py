@@ -26,19 +26,19 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "undo.journal"
 
 
-def reopen(path: Path, mark: str | None = "", owed: list[UndoStep] | None = None) -> UndoJournal:
-    return UndoJournal(path, mark, owed or ())
+def reopen(path: Path, mark: str | None = "", pending: list[UndoStep] | None = None) -> UndoJournal:
+    return UndoJournal(path, mark, pending or ())
 
 
 def kinds(journal: UndoJournal) -> list[str]:
-    return [step.kind for step in journal.owed]
+    return [step.kind for step in journal.pending]
 
 
 def three_steps(path: Path) -> list[UndoStep]:
     """A journal in which a, b and c were recorded, and b cleared."""
     journal = reopen(path)
     steps = [
-        journal.owe("part", kind, {"path": f"/{kind}", "n": 1}, until_stop=kind == "c")
+        journal.add("part", kind, {"path": f"/{kind}", "n": 1}, until_stop=kind == "c")
         for kind in "abc"
     ]
     journal.clear(steps[1].id)
@@ -50,7 +50,7 @@ def test_what_is_owed_survives_the_process_in_order(path: Path) -> None:
     a, _, c = three_steps(path)
 
     again = reopen(path)
-    assert again.owed == [a, c]
+    assert again.pending == [a, c]
     assert again.damage is None
 
 
@@ -65,22 +65,22 @@ def test_nothing_is_written_before_something_is_owed(path: Path) -> None:
 
 def test_a_step_is_on_disk_when_owe_returns(path: Path) -> None:
     journal = reopen(path)
-    step = journal.owe("part", "a", {}, until_stop=False)
+    step = journal.add("part", "a", {}, until_stop=False)
 
-    assert reopen(path).owed == [step]
+    assert reopen(path).pending == [step]
     journal.close()
 
 
 def test_steps_of_an_older_checkpoint_are_permanent_but_for_those_it_lists(path: Path) -> None:
     journal = reopen(path)
-    journal.owe("part", "permanent", {}, until_stop=False)
-    long = journal.owe("part", "long", {}, until_stop=True)
+    journal.add("part", "permanent", {}, until_stop=False)
+    long = journal.add("part", "long", {}, until_stop=True)
     journal.commit(MARK, [long])
-    newer = journal.owe("part", "newer", {}, until_stop=False)
-    assert journal.owed == [long, newer]
+    newer = journal.add("part", "newer", {}, until_stop=False)
+    assert journal.pending == [long, newer]
     journal.close()
 
-    assert reopen(path, MARK, [long]).owed == [long, newer]
+    assert reopen(path, MARK, [long]).pending == [long, newer]
 
 
 def test_a_clear_counts_for_steps_that_only_the_checkpoint_lists(path: Path) -> None:
@@ -89,14 +89,14 @@ def test_a_clear_counts_for_steps_that_only_the_checkpoint_lists(path: Path) -> 
     journal.clear("1")
     journal.close()
 
-    assert reopen(path, MARK, [step]).owed == []
+    assert reopen(path, MARK, [step]).pending == []
 
 
 def test_without_a_checkpoint_everything_in_the_journal_counts(path: Path) -> None:
     a, _, c = three_steps(path)
 
-    assert reopen(path, None).owed == [a, c]
-    assert reopen(path, "another/checkpoint").owed == []
+    assert reopen(path, None).pending == [a, c]
+    assert reopen(path, "another/checkpoint").pending == []
 
 
 def test_compacting_leaves_what_is_owed_and_no_more(path: Path) -> None:
@@ -104,7 +104,7 @@ def test_compacting_leaves_what_is_owed_and_no_more(path: Path) -> None:
     journal = reopen(path)
     journal.commit(MARK, [c])
     journal.compact()
-    journal.owe("part", "d", {}, until_stop=False)
+    journal.add("part", "d", {}, until_stop=False)
     journal.close()
 
     assert path.read_bytes().count(b"\n") == 3
@@ -121,7 +121,7 @@ def test_every_damage_is_noticed_and_what_is_still_whole_is_still_owed(path: Pat
         journal = reopen(path)
         assert journal.damage is not None
         whole = [line in damaged.splitlines(keepends=True) for line in lines]
-        assert journal.owed == [
+        assert journal.pending == [
             step for i, step in enumerate(steps) if whole[i] and not (i == 1 and whole[3])
         ]
         journal.close()
@@ -133,13 +133,13 @@ def test_a_damaged_file_is_untouched_until_it_is_repaired(path: Path) -> None:
     path.write_bytes(cut)
     journal = reopen(path)
     assert path.read_bytes() == cut
-    owed = journal.owed
+    pending = journal.pending
     journal.repair()
 
     assert journal.damage is None
     again = reopen(path)
-    assert (again.damage, again.owed) == (None, owed)
-    journal.owe("part", "later", {}, until_stop=False)
+    assert (again.damage, again.pending) == (None, pending)
+    journal.add("part", "later", {}, until_stop=False)
     journal.close()
     assert kinds(reopen(path))[-1] == "later"
 
@@ -164,7 +164,7 @@ def test_no_bytes_make_it_fail(tmp_path_factory: pytest.TempPathFactory, data: b
     path.write_bytes(data)
     journal = reopen(path, None)
 
-    assert journal.owed == []
+    assert journal.pending == []
     assert journal.damage is not None
 
 
@@ -192,7 +192,7 @@ def test_an_entry_of_another_shape_is_damage_even_with_a_right_checksum(
     path.write_bytes(line + b"end %08x\n" % zlib.crc32(line))
     journal = reopen(path)
 
-    assert journal.owed == []
+    assert journal.pending == []
     assert journal.damage is not None
 
 
@@ -200,7 +200,7 @@ def test_a_full_disk_leaves_the_journal_whole_and_the_step_not_owed(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal = reopen(path)
-    kept = journal.owe("part", "kept", {}, until_stop=False)
+    kept = journal.add("part", "kept", {}, until_stop=False)
     real, short = os.pwrite, [True]
 
     def pwrite(descriptor: int, data: bytes, offset: int) -> int:
@@ -210,21 +210,21 @@ def test_a_full_disk_leaves_the_journal_whole_and_the_step_not_owed(
         short = [False, True]
         patch.setattr(os, "pwrite", pwrite)
         with pytest.raises(OSError, match="No space left") as caught:
-            journal.owe("part", "lost", {}, until_stop=False)
+            journal.add("part", "lost", {}, until_stop=False)
     assert caught.value.errno == errno.ENOSPC
-    assert journal.owed == [kept]
+    assert journal.pending == [kept]
     again = reopen(path)
-    assert (again.owed, again.damage) == ([kept], None)
-    later = journal.owe("part", "later", {}, until_stop=False)
+    assert (again.pending, again.damage) == ([kept], None)
+    later = journal.add("part", "later", {}, until_stop=False)
     journal.close()
-    assert reopen(path).owed == [kept, later]
+    assert reopen(path).pending == [kept, later]
 
 
 def test_a_step_that_could_not_be_cleared_on_disk_stays_owed(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal = reopen(path)
-    step = journal.owe("part", "a", {}, until_stop=False)
+    step = journal.add("part", "a", {}, until_stop=False)
 
     def fail(descriptor: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
@@ -233,7 +233,7 @@ def test_a_step_that_could_not_be_cleared_on_disk_stays_owed(
         patch.setattr(os, "fdatasync", fail)
         with pytest.raises(OSError, match="Input/output"):
             journal.clear(step.id)
-    assert journal.owed == [step]
+    assert journal.pending == [step]
     journal.close()
 
 
@@ -242,8 +242,8 @@ def test_threads_that_record_at_once_do_not_spoil_each_others_entries(path: Path
 
     def record(name: str) -> None:
         for _ in range(20):
-            step = journal.owe(name, "short", {}, until_stop=False)
-            journal.owe(name, "long", {}, until_stop=True)
+            step = journal.add(name, "short", {}, until_stop=False)
+            journal.add(name, "long", {}, until_stop=True)
             journal.clear(step.id)
 
     threads = [threading.Thread(target=record, args=(f"c{n}",)) for n in range(4)]
@@ -272,8 +272,8 @@ class JournalMachine(RuleBasedStateMachine):
         self.commits = 0
 
     @rule(until_stop=st.booleans(), arguments=st.dictionaries(st.text(), st.text(), max_size=2))
-    def owe(self, until_stop: bool, arguments: dict[str, str]) -> None:
-        self.model.append(self.journal.owe("part", "kind", arguments, until_stop=until_stop))
+    def add(self, until_stop: bool, arguments: dict[str, str]) -> None:
+        self.model.append(self.journal.add("part", "kind", arguments, until_stop=until_stop))
 
     @precondition(lambda self: self.model)
     @rule(data=st.data())
@@ -301,7 +301,7 @@ class JournalMachine(RuleBasedStateMachine):
     def a_new_process_owes_the_same(self) -> None:
         seen = UndoJournal(self.path, self.mark, self.base)
         assert seen.damage is None
-        assert seen.owed == self.journal.owed == self.model
+        assert seen.pending == self.journal.pending == self.model
 
     def teardown(self) -> None:
         self.journal.close()

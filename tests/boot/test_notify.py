@@ -44,7 +44,7 @@ def manager(request: pytest.FixtureRequest) -> Iterator[Manager]:
 
 @pytest.fixture
 def notifier(manager: Manager) -> Iterator[Notifier]:
-    notifier = Notifier(manager.address, pid=4711)
+    notifier = Notifier(manager.address)
     yield notifier
     notifier.close()
 
@@ -107,11 +107,6 @@ def test_a_reload_is_bracketed_by_reloading_and_ready(manager: Manager, notifier
 def test_a_status_is_one_line_and_always_text(manager: Manager, notifier: Notifier) -> None:
     notifier.status("two\nlines\nREADY=1 \udcff")
     assert manager.heard() == ["STATUS=two lines READY=1 ?"]
-
-
-def test_the_main_process_is_named(manager: Manager, notifier: Notifier) -> None:
-    notifier.main_pid()
-    assert manager.heard() == ["MAINPID=4711"]
 
 
 def test_a_timeout_is_extended_in_whole_microseconds(manager: Manager, notifier: Notifier) -> None:

@@ -14,7 +14,7 @@ from novacron.boot.graph import (
     GraphError,
     UnknownDependencyError,
 )
-from novacron.boot.registry import Definition, InjectionError, Registry
+from novacron.boot.registry import Definition, InjectionError, construct
 from novacron.component import Component, Criticality, Phase
 
 built: list[str] = []
@@ -80,10 +80,8 @@ def resolve(
     values: Mapping[Any, object] | None = None,
     criticality: Mapping[str, Any] | None = None,
 ) -> dict[str, Definition]:
-    registry = Registry({Settings: SETTINGS} if values is None else values)
-    for component_class in classes:
-        registry.add(component_class)
-    return {definition.name: definition for definition in registry.resolve(criticality)}
+    found = construct(classes, {Settings: SETTINGS} if values is None else values, criticality)
+    return {definition.name: definition for definition in found}
 
 
 def test_a_component_hint_is_a_requirement_and_gets_the_very_object() -> None:
@@ -208,10 +206,8 @@ def test_a_name_registered_twice_is_refused_with_both_places() -> None:
     class Other(Part):
         name = "cache"
 
-    registry = Registry()
-    registry.add(Cache)
     with pytest.raises(DuplicateComponentError) as caught:
-        registry.add(Other)
+        resolve(Cache, Other)
 
     assert "component cache is registered twice" in caught.value.what
     assert "Cache" in caught.value.why
@@ -278,11 +274,3 @@ def test_an_override_that_is_no_class_builds_nothing() -> None:
     with pytest.raises(ValueError, match="fatal"):
         resolve(Security, criticality={"security": "fatal"})
     assert built == []
-
-
-def test_the_same_registry_can_be_resolved_again_and_builds_new_objects() -> None:
-    registry = Registry({Settings: SETTINGS})
-    registry.add(Security)
-
-    [first], [second] = registry.resolve(), registry.resolve()
-    assert first.component is not second.component

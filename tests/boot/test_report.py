@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from novacron.boot.node_view import EngineView
 from novacron.boot.report import Report, ReportError
 from tests.boot.reports import failed_report, random_report, retried_report, small_report
 
@@ -21,30 +22,30 @@ JSON = st.recursive(
     "report", [small_report(), retried_report(), failed_report(), random_report(60, 1)]
 )
 def test_a_report_survives_writing_and_reading(report: Report) -> None:
-    assert Report.loads(report.dumps()).to_json() == report.to_json()
+    assert Report.loads(report.dumps()).data == report.data
 
 
 def test_a_new_report_is_a_valid_report() -> None:
-    report = Report.new(boot_id="b", pid=1, started=1.0, schedule="dataflow", max_concurrency=64)
+    report = Report(EngineView("b", 1, 1.0).report())
     assert Report.loads(report.dumps()).state == "starting"
     assert report.seconds is None
     assert report.last_moment == 0.0
 
 
 def test_fields_of_a_newer_minor_layout_are_kept() -> None:
-    data = small_report().to_json() | {"weather": "fine"}
-    assert Report.from_json(data).to_json()["weather"] == "fine"
+    data = small_report().data | {"weather": "fine"}
+    assert Report.from_json(data).data["weather"] == "fine"
 
 
 def test_another_version_is_refused_and_named() -> None:
-    data = small_report().to_json() | {"version": 2}
+    data = small_report().data | {"version": 2}
     with pytest.raises(ReportError, match="version 2, this code reads version 1"):
         Report.from_json(data)
 
 
-@pytest.mark.parametrize("field", sorted(small_report().to_json()))
+@pytest.mark.parametrize("field", sorted(small_report().data))
 def test_each_field_must_be_there_and_of_its_type(field: str) -> None:
-    data = small_report().to_json()
+    data = small_report().data
     without = {key: value for key, value in data.items() if key != field}
     with pytest.raises(ReportError, match=f"has no {field}"):
         Report.from_json(without)
@@ -53,7 +54,7 @@ def test_each_field_must_be_there_and_of_its_type(field: str) -> None:
 
 
 def test_true_is_not_a_time_and_neither_is_infinity() -> None:
-    data = small_report().to_json()
+    data = small_report().data
     with pytest.raises(ReportError, match="seconds is bool"):
         Report.from_json(data | {"seconds": True})
     with pytest.raises(ReportError, match="not a finite number"):
@@ -73,7 +74,7 @@ def test_no_json_value_does_anything_but_raise_report_error(value: object) -> No
 
 @given(st.data())
 def test_a_report_with_any_part_replaced_is_read_or_refused(data: st.DataObject) -> None:
-    tree = copy.deepcopy(failed_report().to_json())
+    tree = copy.deepcopy(failed_report().data)
     node: Any = tree
     for _ in range(data.draw(st.integers(0, 3))):
         children = [

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from novacron.boot import report
 from novacron.boot.analysis import main_choices
-from novacron.boot.node_view import BootRecord, EngineView
+from novacron.boot.node_view import EngineView
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -20,13 +20,13 @@ def test_every_field_is_documented_and_nothing_else() -> None:
         cells = re.findall(r"^\| (`[^|]*) \|", text, re.MULTILINE)
         return {name for cell in cells for name in re.findall(r"`(\w+)`", cell)}
 
-    assert rows(whole) == set(EngineView(BootRecord("b", 1, 0.0)).report())
-    assert rows(component) == set(report._ITEMS["components"])
+    assert rows(whole) == set(EngineView("b", 1, 0.0).report())
+    assert rows(component) == set(report.ComponentRecord.__annotations__)
 
 
 def test_what_the_engine_reports_before_anything_ran_is_a_valid_report() -> None:
-    made = EngineView(BootRecord("b", 1, 0.0)).report()
-    assert set(report._REPORT) <= set(made)
+    made = EngineView("b", 1, 0.0).report()
+    assert set(report.ReportFields.__annotations__) <= set(made)
     assert report.Report.from_json(made).state == "starting"
 
 

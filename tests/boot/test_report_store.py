@@ -24,7 +24,7 @@ def test_a_written_report_is_found_as_the_newest(store: ReportStore) -> None:
     path = store.write(boot(1))
     assert path.name == f"20260921T141321.000Z-{1:032x}.json"
     assert path.stat().st_mode & 0o777 == 0o600
-    assert store.find("-1").to_json() == boot(1).to_json()
+    assert store.find("-1").data == boot(1).data
 
 
 def test_only_the_newest_ten_are_kept(store: ReportStore) -> None:
@@ -134,7 +134,7 @@ def test_every_truncation_and_zeroed_tail_is_noticed(tmp_path: Path) -> None:
 
 
 def test_no_flipped_bit_changes_what_a_report_says(tmp_path: Path) -> None:
-    original = failed_report().to_json()
+    original = failed_report().data
     content = encode(failed_report())
     path = tmp_path / "report.json"
     source = random.Random(7)
@@ -149,5 +149,5 @@ def test_no_flipped_bit_changes_what_a_report_says(tmp_path: Path) -> None:
         except ReportError:
             noticed += 1
         else:
-            assert report.to_json() == original
+            assert report.data == original
     assert noticed > 1400

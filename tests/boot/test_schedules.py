@@ -30,7 +30,7 @@ def boot_seconds(
     )
     stage = Stage(definitions, settings, stop_when_ready)
     assert trio.run(stage.engine.run, clock=MockClock(autojump_threshold=0)) == 0
-    [phase] = [p for p in stage.view.record.phases if p["name"] == "core"]
+    [phase] = [p for p in stage.view.phases if p["name"] == "core"]
     # Times are recorded to the microsecond.
     return round(phase["end"] - phase["start"], 5)
 

@@ -92,7 +92,7 @@ class Terminal(io.TextIOWrapper):
 
 def show(kind: str, told: list[events.Event], stream: io.TextIOBase | None = None) -> str:
     output = io.StringIO() if stream is None else stream
-    opened = view.open_view(kind, output, {"TERM": "xterm"}, patience=60.0)  # type: ignore[arg-type]
+    opened = view.open_view(kind, output, {"TERM": "xterm"}, delay=60.0)  # type: ignore[arg-type]
     for event in told:
         opened.listen(event)
     opened.close()
@@ -263,7 +263,7 @@ def test_a_quick_boot_on_a_terminal_shows_the_summary_alone() -> None:
 
 def test_a_dumb_terminal_gets_lines_instead_of_a_live_view() -> None:
     terminal = Terminal()
-    opened = view.open_view("auto", terminal, {"TERM": "dumb"}, patience=0.0)
+    opened = view.open_view("auto", terminal, {"TERM": "dumb"}, delay=0.0)
     for event in [*BOOT, READY]:
         opened.listen(event)
     opened.close()
@@ -318,7 +318,7 @@ LIVE = """
 import sys, time
 from novacron.boot import events, view
 from tests.boot.test_view import BOOT, READY
-opened = view.open_view("auto", patience=0.05)
+opened = view.open_view("auto", delay=0.05)
 for event in BOOT[:6]:
     opened.listen(event)
 sys.stdin.readline()

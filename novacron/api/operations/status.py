@@ -86,14 +86,14 @@ class Status(Group):
         """The boots whose reports are kept, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._services.reports.newest)
         return {
-            "reports": [report_summary(report.to_json()) for report in reports],
+            "reports": [report_summary(report.data) for report in reports],
             "unreadable": [str(problem) for problem in problems],
         }
 
     async def kept_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
         """A kept boot report, by its boot id or the first four or more characters of one."""
         report = await trio.to_thread.run_sync(self._services.reports.find, request.boot_id)
-        return report.to_json()
+        return report.data
 
     async def configuration(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Every key's value, without secrets; where they came from, and their digest."""

@@ -5,15 +5,15 @@ Nothing here is imported by a boot; ``--analyze`` and the API's report page use 
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from novacron.boot.analysis import blame, critical_path, diff, plot
 from novacron.boot.report import Report, ReportError
-
-if TYPE_CHECKING:
-    from novacron.boot.report_store import ReportStore
+from novacron.boot.report_store import ReportStore
 
 main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")
 """What ``--analyze`` takes."""
@@ -23,34 +23,15 @@ def render(kind: str, *reports: Report, as_json: bool = False) -> str:
     """One analysis as text (``plot``: an SVG document), or as JSON where it has such a form.
 
     *reports*: one, or for ``diff`` two, the earlier first.
-
-    Raises:
-      ValueError: *kind* is unknown, or the number of reports is not what it needs.
     """
-    import json
-
-    from novacron.boot.analysis import blame, critical_path, diff
-    from novacron.boot.analysis.plot import as_svg
-
-    if kind == "diff":
-        before, after = reports
-        if as_json:
-            return json.dumps(diff.as_json(before, after), indent=2)
-        return diff.as_text(before, after)
-    [report] = reports
-    match kind:
-        case "blame":
-            return json.dumps(blame.as_json(report), indent=2) if as_json else blame.as_text(report)
-        case "critical-path":
-            if as_json:
-                return json.dumps(critical_path.as_json(report), indent=2)
-            return critical_path.as_text(report)
-        case "plot":
-            return as_svg(report)
-        case "json":
-            return report.dumps(indent=2)
-        case _:
-            raise ValueError(f"no analysis {kind!r}; there are {', '.join(main_choices)}")
+    if kind == "plot":
+        return plot.as_svg(*reports)
+    if kind == "json":
+        return reports[0].dumps(indent=2)
+    module = {"blame": blame, "critical-path": critical_path, "diff": diff}[kind]
+    return (
+        json.dumps(module.as_json(*reports), indent=2) if as_json else str(module.as_text(*reports))
+    )
 
 
 def run(

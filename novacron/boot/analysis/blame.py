@@ -6,13 +6,10 @@ components mean nothing in a parallel boot; ``critical_path`` says what the boot
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import Report, finished
-
-if TYPE_CHECKING:
-    from novacron.boot.report import ComponentRecord
+from novacron.boot.report import ComponentRecord, Report, finished
 
 
 class Blame:

@@ -1,4 +1,4 @@
-"""What a boot's length was made of, and how much shorter its graph would have allowed it to be.
+"""``--analyze critical-path``: the steps that made up a boot's length, and the shortest it could be.
 
 The path is read off the recorded times, from the end backwards: in each phase the component that
 finished last, before it the dependency that finished last, and so on to the start of the phase.
@@ -8,13 +8,11 @@ its length, and what nothing in the report explains is a step of its own, ``unex
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import Report, finished
-
-if TYPE_CHECKING:
-    from novacron.boot.report import ComponentRecord, PhaseRecord
+from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finished
+from novacron.record import Record
 
 _TOLERANCE: Final = 0.001
 """A start this soon after a dependency's end was caused by it: the loop needs time to turn."""
@@ -22,71 +20,54 @@ _TOLERANCE: Final = 0.001
 _SHOWN: Final = 0.0005
 
 
-class Step:
+class Step(Record):
     """One stretch of the path. *kind*: ``prelude``, ``wait``, ``component``, ``barrier`` (between
     two phases: checkpoint and hand-over) or ``unexplained``."""
 
-    __slots__ = ("because", "end", "kind", "name", "phase", "start")
-
-    def __init__(
-        self, kind: str, name: str, start: float, end: float, phase: str = "", because: str = ""
-    ) -> None:
-        self.kind: Final = kind
-        self.name: Final = name
-        self.start: Final = start
-        self.end: Final = end
-        self.phase: Final = phase
-        self.because: Final = because
+    kind: str
+    name: str
+    start: float
+    end: float
+    phase: str = ""
+    because: str = ""
 
     @property
     def seconds(self) -> float:
         return self.end - self.start
 
     def as_json(self) -> dict[str, Any]:
-        return {
-            "kind": self.kind,
-            "name": self.name,
-            "phase": self.phase,
-            "start": round(self.start, 6),
-            "end": round(self.end, 6),
-            "seconds": round(self.seconds, 6),
-            "because": self.because,
-        }
+        times = {name: round(getattr(self, name), 6) for name in ("start", "end", "seconds")}
+        return self._asdict() | times
 
 
 def steps(report: Report) -> list[Step]:
     """The path from process start to READY (or to the failure), without holes or overlaps."""
     path: list[Step] = []
-    moment = 0.0
+
+    def reached() -> float:
+        return path[-1].end if path else 0.0
+
+    def extend(until: float, kind: str, name: str, phase: str = "", because: str = "") -> None:
+        if until > reached() or kind == "component":
+            path.append(Step(kind, name, reached(), until, phase, because))
+
     for record in sorted(report.prelude, key=lambda record: record["start"]):
-        moment = _fill(path, moment, record["start"], "unexplained", "before " + record["name"])
-        if record["end"] > moment:
-            path.append(Step("prelude", record["name"], moment, record["end"]))
-            moment = record["end"]
+        extend(record["start"], "unexplained", "before " + record["name"])
+        extend(record["end"], "prelude", record["name"])
     for phase in report.phases:
-        before = "before " + phase["name"]
-        kind = "barrier" if path and path[-1].phase else "unexplained"
-        because = _checkpoints(report, moment, phase["start"])
-        moment = _fill(
-            path, moment, phase["start"], "barrier" if because else kind, before, because
-        )
+        because = _checkpoints(report, reached(), phase["start"])
+        kind = "barrier" if because or (path and path[-1].phase) else "unexplained"
+        extend(phase["start"], kind, "before " + phase["name"], because=because)
         for component, cause in _chain(report, phase):
             start, end = component["started"], finished(component)
-            if start is None or end is None or end < max(start, moment):
-                continue
-            kind = "wait"
-            moment = _fill(path, moment, start, kind, component["name"], cause, phase["name"])
-            path.append(Step("component", component["name"], moment, end, phase["name"], cause))
-            moment = end
+            if start is not None and end is not None and end >= max(start, reached()):
+                extend(start, "wait", component["name"], phase["name"], cause)
+                extend(end, "component", component["name"], phase["name"], cause)
         if phase["end"] is not None:
-            moment = _fill(
-                path, moment, phase["end"], "barrier", "end of " + phase["name"], "", phase["name"]
-            )
-    end = report.seconds
-    if end is not None:
-        _fill(
-            path, moment, end, "barrier", "after the last phase", _checkpoints(report, moment, end)
-        )
+            extend(phase["end"], "barrier", "end of " + phase["name"], phase["name"])
+    if report.seconds is not None:
+        because = _checkpoints(report, reached(), report.seconds)
+        extend(report.seconds, "barrier", "after the last phase", because=because)
     return path
 
 
@@ -196,22 +177,6 @@ def _explained(path: list[Step]) -> float:
     total = sum(step.seconds for step in path)
     missing = sum(step.seconds for step in path if step.kind == "unexplained")
     return 1.0 - missing / total if total else 1.0
-
-
-def _fill(
-    path: list[Step],
-    moment: float,
-    until: float,
-    kind: str,
-    name: str,
-    because: str = "",
-    phase: str = "",
-) -> float:
-    """Append what lies between *moment* and *until*, if anything; return where the path ends."""
-    if until <= moment:
-        return moment
-    path.append(Step(kind, name, moment, until, phase, because))
-    return until
 
 
 def _checkpoints(report: Report, start: float, end: float) -> str:

@@ -1,4 +1,4 @@
-"""What changed from one boot to another: who became slower, came, went, or ended differently."""
+"""``--analyze diff``: the parts of a boot that became slower, came, went, or ended differently."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from novacron.boot.analysis.blame import blame
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import Report
+from novacron.boot.report import ComponentRecord, Report
+from novacron.record import Record
 
 SLOWER_BY_SHARE: Final = 0.20
 SLOWER_BY_SECONDS: Final = 0.020
@@ -14,26 +15,15 @@ SLOWER_BY_SECONDS: Final = 0.020
 an amount alone that of a 10 s one."""
 
 
-class Change:
+class Change(Record):
     """One thing compared. *before* and *after* are seconds, None where the boot lacks it."""
 
-    __slots__ = ("after", "after_state", "before", "before_state", "kind", "name")
-
-    def __init__(
-        self,
-        kind: str,
-        name: str,
-        before: float | None,
-        after: float | None,
-        before_state: str = "",
-        after_state: str = "",
-    ) -> None:
-        self.kind: Final = kind
-        self.name: Final = name
-        self.before: Final = before
-        self.after: Final = after
-        self.before_state: Final = before_state
-        self.after_state: Final = after_state
+    kind: str
+    name: str
+    before: float | None
+    after: float | None
+    before_state: str = ""
+    after_state: str = ""
 
     @property
     def delta(self) -> float:
@@ -59,10 +49,7 @@ class Change:
 
     def as_json(self) -> dict[str, Any]:
         return {
-            "kind": self.kind,
-            "name": self.name,
-            "before": self.before,
-            "after": self.after,
+            **self._asdict(),
             "delta": round(self.delta, 6),
             "before_state": self.before_state or None,
             "after_state": self.after_state or None,
@@ -72,35 +59,33 @@ class Change:
 
 def changes(before: Report, after: Report) -> list[Change]:
     """Everything both boots can be compared in: the whole, prelude, phases, components."""
-    found = [Change("boot", "total", before.seconds, after.seconds, _ended(before), _ended(after))]
-    preludes = [
-        {record["name"]: record["end"] - record["start"] for record in report.prelude}
-        for report in (before, after)
-    ]
-    found += _paired("prelude", preludes[0], preludes[1], {}, {})
-    phases = [
-        {
-            record["name"]: record["end"] - record["start"]
-            for record in report.phases
-            if record["end"] is not None
-        }
-        for report in (before, after)
-    ]
-    outcomes = [
-        {record["name"]: record["outcome"] or "unfinished" for record in report.phases}
-        for report in (before, after)
-    ]
-    found += _paired("phase", phases[0], phases[1], outcomes[0], outcomes[1])
-    own = [{entry.name: entry.own for entry in blame(report)} for report in (before, after)]
-    states = [
-        {
-            record["name"]: _ended_as(record["state"], record["ready"], record["fallback"])
-            for record in report.components
-        }
-        for report in (before, after)
-    ]
-    components = _paired("component", own[0], own[1], states[0], states[1])
-    return found + sorted(components, key=lambda change: (-abs(change.delta), change.name))
+    found: list[Change] = []
+    for (kind, old), new in zip(_parts(before).items(), _parts(after).values(), strict=True):
+        compared = []
+        for name in old | new:
+            took, state = old.get(name, (None, ""))
+            takes, new_state = new.get(name, (None, ""))
+            compared.append(Change(kind, name, took, takes, state, new_state))
+        if kind == "component":
+            compared.sort(key=lambda change: (-abs(change.delta), change.name))
+        found += compared
+    return found
+
+
+def _parts(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
+    """Seconds and state of each part of a boot, by kind and name."""
+    own = {entry.name: entry.own for entry in blame(report)}
+    return {
+        "boot": {"total": (report.seconds, _ended(report))},
+        "prelude": {one["name"]: (one["end"] - one["start"], "present") for one in report.prelude},
+        "phase": {
+            one["name"]: (one["end"] and one["end"] - one["start"], one["outcome"] or "unfinished")
+            for one in report.phases
+        },
+        "component": {
+            one["name"]: (own.get(one["name"]), _ended_as(one)) for one in report.components
+        },
+    }
 
 
 def as_json(before: Report, after: Report) -> dict[str, Any]:
@@ -146,40 +131,19 @@ def _exceeds(reference: float, value: float) -> bool:
     return delta >= SLOWER_BY_SECONDS and delta >= round(SLOWER_BY_SHARE * reference, 6)
 
 
-def _paired(
-    kind: str,
-    before: dict[str, float],
-    after: dict[str, float],
-    before_states: dict[str, str],
-    after_states: dict[str, str],
-) -> list[Change]:
-    ordered = dict.fromkeys([*before_states, *before, *after_states, *after])
-    return [
-        Change(
-            kind,
-            name,
-            before.get(name),
-            after.get(name),
-            before_states.get(name, "present" if name in before else ""),
-            after_states.get(name, "present" if name in after else ""),
-        )
-        for name in ordered
-    ]
-
-
 def _ended(report: Report) -> str:
     if report.failure is not None:
         return "failed"
     return "degraded" if report.data["degraded"] else "ready"
 
 
-def _ended_as(state: str, ready: float | None, fallback: bool) -> str:
+def _ended_as(component: ComponentRecord) -> str:
     """How a component's *start* ended: the reports may be of boots since stopped."""
-    if state in ("stopping", "stopped"):
-        if ready is None:
-            return "failed"
-        return "degraded" if fallback else "ready"
-    return state
+    if component["state"] not in ("stopping", "stopped"):
+        return component["state"]
+    if component["ready"] is None:
+        return "failed"
+    return "degraded" if component["fallback"] else "ready"
 
 
 def _delta(change: Change) -> str:

@@ -8,15 +8,14 @@ state also differs in shape (thin, full, hatched, crossed).
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final
+import textwrap
+import time
+from typing import Final
 
 from novacron.boot.analysis.critical_path import efficiency, names, steps
 from novacron.boot.analysis.svg import Canvas
 from novacron.boot.analysis.text import duration, outcome
-from novacron.boot.report import Report, finished
-
-if TYPE_CHECKING:
-    from novacron.boot.report import ComponentRecord, PhaseRecord
+from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finished
 
 _ROW: Final = 20.0
 _BAR: Final = 12.0
@@ -85,8 +84,6 @@ class Waterfall:
         return f"NovaCron boot {self.report.boot_id}: {outcome(self.report)}"
 
     def _title(self) -> None:
-        import time
-
         report, canvas = self.report, self.canvas
         when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(report.started))
         colour = _FAILED if report.failure is not None else _INK
@@ -217,16 +214,7 @@ class Waterfall:
             return
         self.canvas.height += 6.0
         room = max(20, int((self.canvas.width - 140) / _CHARACTER))
-        line = ""
-        lines = []
-        for name in skipped:
-            candidate = f"{line}, {name}" if line else name
-            if len(candidate) > room:
-                lines.append(line + ",")
-                candidate = name
-            line = candidate
-        lines.append(line)
-        for index, words in enumerate(lines):
+        for index, words in enumerate(textwrap.wrap(", ".join(skipped), room)):
             self.canvas.height += 17.0
             if index == 0:
                 self.canvas.text(16, self.canvas.height - 4, "never entered:", fill=_QUIET)

@@ -95,14 +95,12 @@ class Canvas:
                 _title(description),
                 f"<defs>{_HATCH}</defs>",
                 f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
-                *self._shapes_below_bars(),
+                *self._background,
+                *self._shapes,
                 "</svg>",
                 "",
             ]
         )
-
-    def _shapes_below_bars(self) -> list[str]:
-        return [*self._background, *self._shapes]
 
 
 def escape(words: str) -> str:

@@ -96,7 +96,7 @@ def test_a_file_that_cannot_be_written_is_said(
 
 
 def test_an_unknown_analysis_is_refused() -> None:
-    with pytest.raises(ValueError, match="no analysis 'magic'; there are blame"):
+    with pytest.raises(KeyError, match="magic"):
         analysis.render("magic", small_report())
 
 

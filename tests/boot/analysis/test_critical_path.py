@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.boot.analysis import critical_path
+from novacron.boot.node_view import EngineView
 from novacron.boot.report import Report
 from tests.boot.reports import component, failed_report, phase, random_report, small_report
 from tests.boot.reports import retried_report as retried
@@ -100,7 +101,7 @@ def test_without_components_there_is_no_efficiency_and_still_a_path() -> None:
     report = small_report(components=[], phases=[])
     assert critical_path.efficiency(report) is None
     assert [step.kind for step in critical_path.steps(report)] == ["prelude"] * 3 + ["barrier"]
-    empty = Report.new(boot_id="x", pid=1, started=0.0, schedule="dataflow", max_concurrency=1)
+    empty = Report(EngineView("x", 1, 0.0).report())
     assert "nothing was recorded" in critical_path.as_text(empty)
 
 

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.boot.analysis.plot import as_svg, tick_step
+from novacron.boot.node_view import EngineView
 from novacron.boot.report import Report
 from tests.boot.reports import failed_report, random_report, retried_report, small_report
 
@@ -134,5 +135,5 @@ def test_an_axis_has_between_four_and_eleven_ticks_at_round_numbers(span: float)
 
 
 def test_a_boot_that_has_only_begun_can_be_drawn() -> None:
-    report = Report.new(boot_id="x", pid=1, started=0.0, schedule="dataflow", max_concurrency=1)
+    report = Report(EngineView("x", 1, 0.0).report())
     assert "Boot x: starting, not over yet" in texts(drawn(report))
