@@ -9,10 +9,10 @@ import json
 from pathlib import Path
 from typing import Any, cast
 
+from novacron.api.component import Services
 from novacron.api.rest.openapi import document
 from novacron.api.rest.problems import STATUS
 from novacron.api.rest.router import PREFIX, Router
-from novacron.api.services import Services
 from novacron.security import Rule
 from novacron.security.access.policy import RULES
 

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
+from novacron.address import is_loopback, split_address
 from novacron.api.rest.gate import Gate
 from novacron.api.rest.probes import Front
 from novacron.api.rest.router import Router
-from novacron.api.services import Services
-from novacron.boot.report_store import ReportStore
 from novacron.cache import Cache
 from novacron.cluster.state.component import State
 from novacron.cluster.trust import Trust
 from novacron.component import (
+    Component,
     Criticality,
     Health,
     HealthDepth,
@@ -43,6 +43,7 @@ from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.rates import Buckets
+from novacron.record import Record
 from novacron.security import Security
 
 if TYPE_CHECKING:
@@ -56,6 +57,28 @@ STREAMS = 100
 
 PROBE_TIMEOUT = 0.5
 """Seconds for the deep check's connection to ourselves; half of what the check may take."""
+
+
+class Services(Record):
+    """The parts of the node that the handlers work with."""
+
+    node: NodeView
+    identity: Identity
+    security: Security
+    database: Database
+    cache: Cache | None
+    network: Network | None
+    trust: Trust | None
+    dwcp: Dwcp | None
+    environment: Environment
+    configuration: LoadedConfiguration
+    directory: DataDirectory
+    api: Component
+    cluster_tokens: ClusterTokens | None = None
+    """None: the nodes share no database."""
+    orchestration: Orchestration | None = None
+    state: State | None = None
+    monitoring: Monitoring | None = None
 
 
 class Api(ReloadableComponent, ObservableComponent):
@@ -100,7 +123,7 @@ class Api(ReloadableComponent, ObservableComponent):
             dwcp=dwcp,
             environment=environment,
             configuration=configuration,
-            reports=ReportStore(directory),
+            directory=directory,
             api=self,
             cluster_tokens=_cluster_tokens(database, cache, configuration),
             orchestration=orchestration,
@@ -154,9 +177,11 @@ class Api(ReloadableComponent, ObservableComponent):
             except DatabaseError:
                 # Waits for space on the disk, and says so itself.
                 await trio.sleep(LOOK_AGAIN)
-        from novacron.api.answering import Answering
+        from novacron.api.forwarded import ForwardedCalls
 
-        Answering(gate.router.operations, gate.streams, self._security.audit, orchestration.peers)
+        ForwardedCalls(
+            gate.router.operations, gate.streams, self._security.audit, orchestration.peers
+        )
 
     async def reload(self, settings: ApiSettings) -> None:
         self._settings = settings
@@ -192,7 +217,7 @@ class Api(ReloadableComponent, ObservableComponent):
     @property
     def _encrypted(self) -> bool:
         if self._settings.tls == "auto":
-            return not _is_loopback(self._settings.listen_address)
+            return not is_loopback(self._settings.listen_address)
         return self._settings.tls == "on"
 
     def _tls(self) -> ssl.SSLContext | None:
@@ -204,19 +229,14 @@ class Api(ReloadableComponent, ObservableComponent):
         return context
 
     async def _accepts(self) -> bool:
-        host, _, port = self._address.rpartition(":")
         with trio.move_on_after(PROBE_TIMEOUT):
             try:
-                stream = await trio.open_tcp_stream(host.strip("[]"), int(port))
+                stream = await trio.open_tcp_stream(*split_address(self._address))
             except OSError:
                 return False
             await stream.aclose()
             return True
         return False
-
-
-def _is_loopback(address: str) -> bool:
-    return address.startswith("127.") or address in ("::1", "localhost")
 
 
 def _cluster_tokens(

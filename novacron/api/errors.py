@@ -1,4 +1,4 @@
-"""Errors of whoever asks the node for something, whichever way."""
+"""Errors that the API returns to callers, by REST, gRPC or WebSocket."""
 
 from __future__ import annotations
 

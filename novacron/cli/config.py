@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 
 from novacron.cli.manual import Formatter, manual
@@ -102,12 +103,8 @@ def _load(args: argparse.Namespace) -> LoadedConfiguration:
 def explain(args: argparse.Namespace) -> int:
     found = _load(args).explain(args.key)
     if args.json:
-        import dataclasses
-
-        print(as_json(dataclasses.asdict(found)))
+        print(as_json(found._asdict()))
         return 0
-    import json
-
     print(found.key)
     rows = {
         "meaning": found.meaning,
@@ -124,8 +121,6 @@ def explain(args: argparse.Namespace) -> int:
 
 
 def show(args: argparse.Namespace) -> int:
-    import json
-
     loaded = _load(args)
     changed = [
         (key, loaded.explain(key))

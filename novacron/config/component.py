@@ -7,14 +7,16 @@ import logging
 import os
 import stat
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar
 
+import trio
 from pydantic import BaseModel
 
 from novacron.component import Component, Criticality, Health, HealthDepth, HealthState, Phase
 from novacron.config.loaded import LoadedConfiguration, digest_of
+from novacron.config.loading import load
+from novacron.config.options import usual_file
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.errors import (
@@ -26,9 +28,6 @@ from novacron.errors import (
     UnavailableError,
 )
 from novacron.record import Record
-
-if TYPE_CHECKING:
-    import trio
 
 log = logging.getLogger("novacron.config")
 
@@ -102,7 +101,7 @@ def merged(
         settings = _with_value(settings, key.split("."), new.value(key))
     entries = {path: entry for path, entry in old.entries.items() if ".".join(path) not in taken}
     entries |= {path: entry for path, entry in new.entries.items() if ".".join(path) in taken}
-    return replace(old, settings=settings, digest=digest_of(settings), entries=entries)
+    return old._replace(settings=settings, digest=digest_of(settings), entries=entries)
 
 
 def _with_value(model: _Model, path: Sequence[str], value: Any) -> _Model:
@@ -130,8 +129,6 @@ class Configuration(Component):
         """
         # Nine stat calls are microseconds; a thread is only worth its hop when something is to do.
         if not all(_is_private(path) for path in self._skeleton()[1:]):
-            import trio
-
             await trio.to_thread.run_sync(self._make_skeleton)
         self._warn()
         for path, reason in (await self._differing()).items():
@@ -165,8 +162,6 @@ class Configuration(Component):
           ConfigInvalidError, ConfigUnreadableError: the new files cannot be used.
           RestoredConfigurationError: the node runs on its last known good copy.
         """
-        import trio
-
         inputs = self.loaded.inputs
         if inputs is None:
             raise RestoredConfigurationError(
@@ -174,14 +169,9 @@ class Configuration(Component):
                 why="the node was started with --last-known-good and runs on a stored copy",
                 remedy="correct the configuration files and restart without --last-known-good",
             )
-        from novacron.config.loading import load
-        from novacron.config.options import usual_file
-
         # A node that began without a file finds the first one that is written for it.
         files = self.loaded.files or usual_file(os.F_OK)
-        return await trio.to_thread.run_sync(
-            lambda: load(files, inputs.overrides, inputs.environ, inputs.profile)
-        )
+        return await trio.to_thread.run_sync(load, files, inputs.overrides, inputs.environ)
 
     def adopt(self, loaded: LoadedConfiguration) -> None:
         """*loaded* runs from now on: health compares the files with it."""
@@ -227,8 +217,6 @@ class Configuration(Component):
         """Files whose content is not what was loaded, and in what way."""
         if not self.loaded.files:
             return {}
-        import trio
-
         return await trio.to_thread.run_sync(self._differing_now)
 
     def _differing_now(self) -> Mapping[str, str]:
@@ -254,41 +242,20 @@ def _is_private(path: Path) -> bool:
 
 
 def _directory_error(path: Path, exc: OSError) -> ConfigError:
-    what = f"cannot make the directory {path}"
-    key = "system.data_dir"
+    kind: type[ConfigError] = DataDirectoryUnavailableError
+    why, remedy = exc.strerror or str(exc), "check the disk, or set another directory"
     if exc.errno in (errno.EACCES, errno.EPERM):
-        return DataDirectoryDeniedError(
-            what,
-            why="permission is denied to the user this runs as",
-            remedy="make it for that user, as root (install -d -m 700 -o USER), or set another one",
-            key=key,
-        )
-    if exc.errno == errno.EROFS:
-        return DataDirectoryDeniedError(
-            what,
-            why="the file system is read-only",
-            remedy="mount it writable, or set another directory",
-            key=key,
-        )
-    if exc.errno in (errno.ENOSPC, errno.EDQUOT):
-        return DataDirectoryFullError(
-            what,
-            why="the disk is full" if exc.errno == errno.ENOSPC else "the quota is used up",
-            remedy="free some space, or set another directory",
-            key=key,
-        )
-    if exc.errno in (errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP):
-        return DataDirectoryInvalidError(
-            what,
-            why="a part of the path is not a directory"
-            if exc.errno in (errno.EEXIST, errno.ENOTDIR)
-            else exc.strerror or "the path cannot be used",
-            remedy="move away what is in its place, or set a path that can be a directory",
-            key=key,
-        )
-    return DataDirectoryUnavailableError(
-        what,
-        why=exc.strerror or str(exc),
-        remedy="check the disk, or set another directory",
-        key=key,
-    )
+        kind, why = DataDirectoryDeniedError, "permission is denied to the user this runs as"
+        remedy = "make it for that user, as root (install -d -m 700 -o USER), or set another one"
+    elif exc.errno == errno.EROFS:
+        kind, why = DataDirectoryDeniedError, "the file system is read-only"
+        remedy = "mount it writable, or set another directory"
+    elif exc.errno in (errno.ENOSPC, errno.EDQUOT):
+        kind, remedy = DataDirectoryFullError, "free some space, or set another directory"
+        why = "the disk is full" if exc.errno == errno.ENOSPC else "the quota is used up"
+    elif exc.errno in (errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP):
+        kind = DataDirectoryInvalidError
+        remedy = "move away what is in its place, or set a path that can be a directory"
+        if exc.errno in (errno.EEXIST, errno.ENOTDIR):
+            why = "a part of the path is not a directory"
+    return kind(f"cannot make the directory {path}", why=why, remedy=remedy, key="system.data_dir")

@@ -1,8 +1,7 @@
 """Configuration files as trees of values that know their line.
 
 Both readers build the same tree and hold the same limits: YAML (from libyaml's events, so that an
-alias is a reference we count and not a bomb that has gone off) and JSON (so that a JSON file needs
-no YAML library, and still has line numbers, which the standard library's reader throws away).
+alias is a reference we count and not a bomb that has gone off) and JSON.
 
 The scalars of YAML are those of its 1.2 core schema, not of 1.1: ``off`` is a word (``api.tls: off``
 means what it says), ``12:30`` and ``0123`` are not numbers in base 60 and 8, ``1e3`` is a number.
@@ -10,7 +9,9 @@ means what it says), ``12:30`` and ``0123`` are not numbers in base 60 and 8, ``
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+import re
+from itertools import takewhile
 from typing import Any
 
 from novacron.record import Record
@@ -124,141 +125,62 @@ class Builder:
         mapping[name] = Node(value.value, key.line, key.column)
 
 
+_JSON_FAULTS = {
+    "Expecting property name enclosed in double quotes": "a key in double quotes is expected here; "
+    "is there a comma too many before it?",
+    "Expecting ':' delimiter": "a colon is expected after the key",
+    "Expecting ',' delimiter": "a comma or a closing brace or bracket is expected here",
+    "Expecting value": "a JSON value is expected here",
+    "Extra data": "there is more after the end of the JSON value",
+}
+
+
 def parse_json(text: str) -> Node:
-    """Read a JSON text.
+    """Read a JSON text. The standard library judges the syntax but keeps no places, so the tree is
+    built from the tokens of the text that it has accepted.
 
     Raises:
       DocumentError: it is not JSON, names a key twice, or is beyond the limits.
     """
-    return _Json(text).document()
+    if not text.strip(" \t\r\n"):
+        return Node(None, 1, 1)
+    try:
+        json.loads(text, parse_int=str)
+    except json.JSONDecodeError as error:
+        message = _JSON_FAULTS.get(error.msg) or error.msg.lower().removesuffix(" at")
+        if text.startswith(("/", "#"), error.pos):
+            message = (
+                "JSON has no comments; a file whose name ends in .yaml may have them, after a #"
+            )
+        elif not text[: error.pos].strip():
+            message += "; YAML belongs in a file whose name ends in .yaml"
+        raise DocumentError(message, error.lineno, error.colno) from None
+    except RecursionError:
+        raise DocumentError(f"nested deeper than {MAX_DEPTH} levels") from None
+    builder = Builder()
+    tokens = (
+        Node(match[0], number, match.start() + 1)
+        for number, line in enumerate(text.split("\n"), 1)
+        for match in re.finditer(r'"(?:[^"\\]|\\.)*+"|[][{}]|[-+.\w]+', line)
+    )
 
+    def node(token: Node, depth: int) -> Node:
+        word, *place = token
+        builder.count(1, *place)
+        builder.check_depth(depth, *place)
+        if word in ("NaN", "Infinity", "-Infinity"):
+            raise DocumentError(_JSON_FAULTS["Expecting value"], *place)
+        if len(word) > 40 and word.lstrip("-").isdigit():
+            raise DocumentError("a number of more than 40 digits", *place)
+        members = takewhile(lambda member: member.value not in ("]", "}"), tokens)
+        value: Any = {}
+        if word == "{":
+            for key in members:
+                builder.add(value, node(key, depth).value, key, node(next(tokens), depth + 1))
+        elif word == "[":
+            value = [node(member, depth + 1) for member in members]
+        else:
+            value = json.loads(word)
+        return Node(builder.text(value, *place) if isinstance(value, str) else value, *place)
 
-class _Json:
-    """A reader of RFC 8259 that keeps places. Strings are left to the standard library."""
-
-    def __init__(self, text: str) -> None:
-        import json.decoder
-        import re
-
-        self.text = text
-        self.builder = Builder()
-        # A public function of the standard library that its type stubs leave out.
-        self.scan_string: Callable[[str, int, bool], tuple[str, int]] = vars(json.decoder)[
-            "scanstring"
-        ]
-        self.decode_error = json.decoder.JSONDecodeError
-        self.number = re.compile(r"-?(?:0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-        self.space = re.compile(r"[ \t\r\n]*")
-        # Places are asked for in rising order, so the lines are counted once.
-        self.counted_to = 0
-        self.line = 1
-        self.line_start = 0
-
-    def place(self, index: int) -> tuple[int, int]:
-        if index < self.counted_to:
-            self.counted_to, self.line, self.line_start = 0, 1, 0
-        newlines = self.text.count("\n", self.counted_to, index)
-        if newlines:
-            self.line += newlines
-            self.line_start = self.text.rfind("\n", 0, index) + 1
-        self.counted_to = index
-        return self.line, index - self.line_start + 1
-
-    def fail(self, message: str, index: int) -> DocumentError:
-        return DocumentError(message, *self.place(index))
-
-    def skip(self, index: int) -> int:
-        match = self.space.match(self.text, index)
-        return match.end() if match else index
-
-    def document(self) -> Node:
-        start = self.skip(0)
-        if start == len(self.text):
-            return Node(None, 1, 1)
-        node, end = self.value(start, 1)
-        end = self.skip(end)
-        if end != len(self.text):
-            raise self.fail("there is more after the end of the JSON value", end)
-        return node
-
-    def value(self, index: int, depth: int) -> tuple[Node, int]:
-        line, column = self.place(index)
-        self.builder.count(1, line, column)
-        self.builder.check_depth(depth, line, column)
-        text = self.text
-        head = text[index : index + 1]
-        if head == "{":
-            return self.object(index, depth)
-        if head == "[":
-            return self.array(index, depth)
-        if head == '"':
-            value, end = self.string(index)
-            return Node(value, line, column), end
-        for word, constant in (("true", True), ("false", False), ("null", None)):
-            if text.startswith(word, index):
-                return Node(constant, line, column), index + len(word)
-        match = self.number.match(text, index)
-        if match is None:
-            message = "a JSON value is expected here"
-            if head in ("/", "#"):
-                message = (
-                    "JSON has no comments; a file whose name ends in .yaml may have them, after a #"
-                )
-            elif depth == 1:
-                message += "; YAML belongs in a file whose name ends in .yaml"
-            raise self.fail(message, index)
-        if match.group(1) is None and match.group(2) is None:
-            if match.end() - index > 40:
-                raise self.fail("a number of more than 40 digits", index)
-            return Node(int(match.group()), line, column), match.end()
-        return Node(float(match.group()), line, column), match.end()
-
-    def string(self, index: int) -> tuple[str, int]:
-        try:
-            value, end = self.scan_string(self.text, index + 1, True)
-            return self.builder.text(value, *self.place(index)), end
-        except self.decode_error as error:
-            message = error.msg[:1].lower() + error.msg[1:]
-            raise self.fail(message.removesuffix(" at"), error.pos) from None
-
-    def object(self, index: int, depth: int) -> tuple[Node, int]:
-        line, column = self.place(index)
-        found: dict[str, Node] = {}
-        index = self.skip(index + 1)
-        if self.text.startswith("}", index):
-            return Node(found, line, column), index + 1
-        while True:
-            if not self.text.startswith('"', index):
-                raise self.fail(
-                    "a key in double quotes is expected here; is there a comma too many before it?",
-                    index,
-                )
-            key = Node(None, *self.place(index))
-            name, index = self.string(index)
-            index = self.skip(index)
-            if not self.text.startswith(":", index):
-                raise self.fail("a colon is expected after the key", index)
-            value, index = self.value(self.skip(index + 1), depth + 1)
-            self.builder.add(found, name, key, value)
-            index = self.skip(index)
-            if self.text.startswith("}", index):
-                return Node(found, line, column), index + 1
-            if not self.text.startswith(",", index):
-                raise self.fail("a comma or a closing brace is expected here", index)
-            index = self.skip(index + 1)
-
-    def array(self, index: int, depth: int) -> tuple[Node, int]:
-        line, column = self.place(index)
-        found: list[Node] = []
-        index = self.skip(index + 1)
-        if self.text.startswith("]", index):
-            return Node(found, line, column), index + 1
-        while True:
-            value, index = self.value(index, depth + 1)
-            found.append(value)
-            index = self.skip(index)
-            if self.text.startswith("]", index):
-                return Node(found, line, column), index + 1
-            if not self.text.startswith(",", index):
-                raise self.fail("a comma or a closing bracket is expected here", index)
-            index = self.skip(index + 1)
+    return node(next(tokens), 1)

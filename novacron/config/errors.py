@@ -1,4 +1,4 @@
-"""What is wrong with a configuration: everything at once, each with its place and its cure."""
+"""Problems of a configuration: all at once, each with its place and its remedy."""
 
 from __future__ import annotations
 

@@ -1,18 +1,16 @@
-"""What a key is, what it is set to and who set it."""
+"""Explains a key: its meaning, its value and the source of that value. Hides secrets."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from novacron.config import keys
 from novacron.config.errors import nearest
 from novacron.config.keys import Key
+from novacron.config.loaded import LoadedConfiguration, as_plain
 from novacron.config.provenance import Path
 from novacron.errors import ConfigError, NotFoundError
-
-if TYPE_CHECKING:
-    from novacron.config.loaded import LoadedConfiguration
+from novacron.record import Record
 
 HIDDEN = "(hidden)"
 
@@ -23,8 +21,7 @@ class UnknownKeyError(ConfigError, NotFoundError):
     code = "config.unknown_key"
 
 
-@dataclass(frozen=True, slots=True)
-class Explanation:
+class Explanation(Record):
     """Everything about one key; values JSON-serialisable, hidden where they may be secret."""
 
     key: str
@@ -63,8 +60,6 @@ def find_key(name: str) -> tuple[Path, Key]:
 
 def safe(key: Key, value: Any) -> Any:
     """*value* for other eyes: a reference says where a secret is, anything else there is hidden."""
-    from novacron.config.loaded import as_plain
-
     if key.reference and value is not None:
         text = str(value)
         known = text.startswith(("file:", "env:", "credential:", "pkcs11:"))
@@ -81,7 +76,7 @@ def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
     return Explanation(
         key=name,
         value=safe(key, loaded.value(name)),
-        default=safe(key, keys.default_at(key, path)),
+        default=safe(key, key.default if path == key.path else None),
         source=str(loaded.source(name)),
         meaning=key.meaning,
         accepted=keys.accepted_at(key, path),

@@ -10,16 +10,19 @@ from novacron.config import documents
 from novacron.config.documents import MAX_FILE_BYTES, DocumentError, Node
 from novacron.config.errors import ConfigUnreadableError, Problem
 from novacron.config.provenance import Source
-from novacron.record import Record
 from novacron.text import decode
 
-
-class Document(Record):
-    root: Node | None
-    """None when it could not be parsed; the problem is noted."""
-    digest: str
-    """SHA-256 of the file's bytes, in hexadecimal."""
-    text: str
+_UNREADABLE: dict[type[OSError], tuple[str, str]] = {
+    FileNotFoundError: (
+        "it does not exist",
+        "correct the path given with --config or NOVACRON_CONFIG",
+    ),
+    IsADirectoryError: ("it is a directory", "name a YAML or JSON file in it"),
+    PermissionError: (
+        "permission is denied to the user this runs as",
+        "make it and the directories above it readable for that user",
+    ),
+}
 
 
 def read_bytes(path: Path) -> bytes:
@@ -31,29 +34,12 @@ def read_bytes(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
-    except FileNotFoundError as exc:
-        raise ConfigUnreadableError(
-            f"cannot read the configuration file {path}",
-            why="it does not exist",
-            remedy="correct the path given with --config or NOVACRON_CONFIG",
-        ) from exc
-    except IsADirectoryError as exc:
-        raise ConfigUnreadableError(
-            f"cannot read the configuration file {path}",
-            why="it is a directory",
-            remedy="name a YAML or JSON file in it",
-        ) from exc
-    except PermissionError as exc:
-        raise ConfigUnreadableError(
-            f"cannot read the configuration file {path}",
-            why="permission is denied to the user this runs as",
-            remedy="make it and the directories above it readable for that user",
-        ) from exc
     except OSError as exc:
+        why, remedy = _UNREADABLE.get(
+            type(exc), (exc.strerror or str(exc), "make the file readable")
+        )
         raise ConfigUnreadableError(
-            f"cannot read the configuration file {path}",
-            why=exc.strerror or str(exc),
-            remedy="make the file readable",
+            f"cannot read the configuration file {path}", why=why, remedy=remedy
         ) from exc
     if len(data) > MAX_FILE_BYTES:
         raise ConfigUnreadableError(
@@ -69,28 +55,16 @@ def digest_of_file(path: Path) -> str:
     return hashlib.sha256(read_bytes(path)).hexdigest()
 
 
-def read_document(path: Path, problems: list[Problem]) -> Document:
-    """Read and parse *path*: JSON when its name ends so, YAML otherwise.
-
-    Raises:
-      ConfigUnreadableError: as :func:`read_bytes`; a mistake inside goes to *problems*.
-    """
-    data = read_bytes(path)
-    digest = hashlib.sha256(data).hexdigest()
+def parse_file(path: Path, data: bytes) -> Node | Problem:
+    """The tree of the file *path*, which holds *data*: JSON when its name ends so, YAML otherwise."""
     source = Source("file", str(path))
     try:
         # What is copied from a web page has blanks in it that only look like some.
         text = decode(data).replace("\N{NO-BREAK SPACE}", " ")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        problems.append(
-            Problem(
-                "",
-                source._replace(line=line),
-                "the file is neither UTF-8 nor UTF-16; save it as UTF-8",
-            )
-        )
-        return Document(None, digest, "")
+        message = "the file is neither UTF-8 nor UTF-16; save it as UTF-8"
+        return Problem("", source._replace(line=line), message)
     try:
         root = _parse(path, text)
         if not isinstance(root.value, dict | None) and _other_format(text):
@@ -98,20 +72,16 @@ def read_document(path: Path, problems: list[Problem]) -> Document:
     except DocumentError as error:
         if other := _other_format(text):
             message = f"this is {other}, and a configuration is YAML or JSON; write it like this:"
-            problems.append(Problem("", source, message, excerpt="    api:\n      port: 7400"))
-            return Document(None, digest, text)
+            return Problem("", source, message, excerpt="    api:\n      port: 7400")
         kind = "JSON" if path.suffix.lower() == ".json" else "YAML"
         place = f" (line {error.line}, column {error.column})" if error.line else ""
-        problems.append(
-            Problem(
-                "",
-                source._replace(line=error.line, column=error.column),
-                f"{kind}: {error.message}{place}",
-                excerpt=documents.excerpt(text, error.line, error.column),
-            )
+        return Problem(
+            "",
+            source._replace(line=error.line, column=error.column),
+            f"{kind}: {error.message}{place}",
+            excerpt=documents.excerpt(text, error.line, error.column),
         )
-        return Document(None, digest, text)
-    return Document(root, digest, text)
+    return root
 
 
 def _other_format(text: str) -> str:

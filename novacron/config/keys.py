@@ -6,9 +6,11 @@ Built from the models when first asked for. A boot on defaults never asks.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import types
 from collections.abc import Iterator
+from functools import cache
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from pydantic import BaseModel
@@ -57,44 +59,23 @@ class Shape(Record):
 class Key:
     """One configuration key."""
 
-    __slots__ = ("extra", "field", "path", "shape")
-
     def __init__(self, path: Path, field: FieldInfo) -> None:
+        extra = field.json_schema_extra if isinstance(field.json_schema_extra, dict) else {}
+        shape = shape_of(field.annotation, tuple(field.metadata))
         self.path = path
         self.field = field
-        extra = field.json_schema_extra
-        self.extra: dict[str, Any] = dict(extra) if isinstance(extra, dict) else {}
-        shape = shape_of(field.annotation, tuple(field.metadata))
+        self.name = ".".join(path)
+        self.variable = PREFIX + "__".join(path).upper()
+        self.meaning = field.description or ""
+        self.accepted = str(extra.get("accepted") or shape.words)
+        self.reloadable = bool(extra.get("reloadable"))
+        self.reference = bool(extra.get("reference"))
+        """Whether the value says where a secret is."""
         self.shape = shape._replace(kind="reference") if self.reference else shape
-
-    @property
-    def name(self) -> str:
-        return ".".join(self.path)
 
     @property
     def default(self) -> Any:
         return self.field.get_default(call_default_factory=True)
-
-    @property
-    def meaning(self) -> str:
-        return self.field.description or ""
-
-    @property
-    def accepted(self) -> str:
-        return str(self.extra.get("accepted") or self.shape.words)
-
-    @property
-    def reloadable(self) -> bool:
-        return bool(self.extra.get("reloadable"))
-
-    @property
-    def reference(self) -> bool:
-        """Whether the value says where a secret is."""
-        return bool(self.extra.get("reference"))
-
-    @property
-    def variable(self) -> str:
-        return PREFIX + "__".join(part.upper() for part in self.path)
 
 
 COUNTED = {
@@ -152,51 +133,31 @@ def shape_of(annotation: Any, metadata: tuple[Any, ...] = ()) -> Shape:
         return Shape("map", item=item, words=f"a mapping of names, each to {item.words}")
     if annotation is bool:
         return Shape("bool", words="true or false")
-    if annotation is int:
-        return Shape(
-            "int",
-            words=_number_words("a whole number" + COUNTED.get(kind, ""), metadata),
-            kind=kind,
-        )
-    if annotation is float:
-        return Shape(
-            "float", words=_number_words("a number" + COUNTED.get(kind, ""), metadata), kind=kind
-        )
+    if annotation in (int, float):
+        noun = ("a whole number" if annotation is int else "a number") + COUNTED.get(kind, "")
+        return Shape(annotation.__name__, words=_number_words(noun, metadata), kind=kind)
     pattern = next((m.pattern for m in metadata if getattr(m, "pattern", None)), None)
     return Shape("str", words=f"text that matches {pattern}" if pattern else "text", kind=kind)
 
 
-def is_section(field: FieldInfo) -> bool:
-    return isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel)
-
-
 def _walk(model: type[BaseModel], prefix: Path) -> Iterator[Key]:
     for name, field in model.model_fields.items():
-        if is_section(field):
-            assert isinstance(field.annotation, type)
+        if isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel):
             yield from _walk(field.annotation, (*prefix, name))
         else:
             yield Key((*prefix, name), field)
 
 
-_keys: dict[Path, Key] = {}
-_sections: set[Path] = set()
-
-
+@cache
 def all_keys() -> dict[Path, Key]:
     """Every key of the schema, in its order."""
-    if not _keys:
-        found = {key.path: key for key in _walk(Settings, ())}
-        for path in found:
-            _sections.update(path[:length] for length in range(len(path)))
-        _keys.update(found)
-    return _keys
+    return {key.path: key for key in _walk(Settings, ())}
 
 
+@cache
 def sections() -> set[Path]:
     """Every path that is a section and not a key; the empty one is the whole."""
-    all_keys()
-    return _sections
+    return {path[:length] for path in all_keys() for length in range(len(path))}
 
 
 def find(path: Path) -> Key | None:
@@ -219,10 +180,6 @@ def shape_at(key: Key, path: Path) -> Shape:
 def accepted_at(key: Key, path: Path) -> str:
     """What *path* takes, in words."""
     return key.accepted if path == key.path else shape_at(key, path).words
-
-
-def default_at(key: Key, path: Path) -> Any:
-    return key.default if path == key.path else None
 
 
 _TRUE = frozenset({"true", "yes", "on", "1"})
@@ -340,8 +297,6 @@ def _map_from_text(value: str, item: Shape) -> Any:
 
 
 def _json(value: str) -> Any:
-    import json
-
     try:
         return json.loads(value)
     except (ValueError, RecursionError):

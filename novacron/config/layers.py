@@ -7,73 +7,163 @@ in the same words for every layer.
 
 from __future__ import annotations
 
+import hashlib
 import json
-from collections.abc import Iterable, Mapping, Sequence
+import pathlib
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from novacron.config import keys
 from novacron.config.documents import Node, plain
 from novacron.config.errors import Problem, nearest
+from novacron.config.profiles import PROFILES
 from novacron.config.provenance import Entry, Override, Path, Source
 
 Layer = dict[Path, Entry]
 
 
-def from_tree(root: Node, source: Source, problems: list[Problem], unknown: list[Problem]) -> Layer:
-    """Entries of a parsed file; misplaced values go to *problems*, names of no key to *unknown*."""
-    layer: Layer = {}
-    if root.value is None:
-        return layer
-    if not isinstance(root.value, dict):
-        problems.append(
-            Problem(
-                "",
-                source._replace(line=root.line),
-                "a mapping of sections is expected, such as “api:” with its keys indented below it",
+class Layers:
+    """A stack of layers, each new one above the others, and what is wrong with their names."""
+
+    def __init__(self) -> None:
+        self.stack: list[Layer] = []
+        self.problems: list[Problem] = []
+        self._ignored: list[Problem] = []
+        self._idle_variables: list[Problem] = []
+
+    def add_file(self, path: pathlib.Path) -> str:
+        """Returns the SHA-256 of the file. Raises ConfigUnreadableError."""
+        from novacron.config.files import parse_file, read_bytes
+
+        data = read_bytes(path)
+        root = parse_file(path, data)
+        self.stack.append({})
+        if isinstance(root, Problem):
+            self.problems.append(root)
+        elif isinstance(root.value, dict):
+            self._descend(root, (), Source("file", str(path)))
+        elif root.value is not None:
+            message = (
+                "a mapping of sections is expected, such as “api:” with its keys indented below it"
             )
-        )
-        return layer
-    _descend(root, (), source, layer, problems, unknown)
-    return layer
+            self.problems.append(Problem("", Source("file", str(path), root.line), message))
+        return hashlib.sha256(data).hexdigest()
 
+    def add_copy(self, values: Mapping[str, Any], name: str) -> None:
+        """Add the nested *values* that a node has stored, perhaps one of another release."""
+        self.stack.append({})
+        self._descend(_tree(values), (), Source("restored", name))
 
-def _descend(
-    node: Node,
-    prefix: Path,
-    source: Source,
-    layer: Layer,
-    problems: list[Problem],
-    unknown: list[Problem],
-) -> None:
-    for name, child in node.value.items():
-        path = (*prefix, name)
-        place = source._replace(line=child.line, column=child.column)
-        if path in keys.sections():
-            if isinstance(child.value, dict):
-                _descend(child, path, source, layer, problems, unknown)
+    def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
+        """Add the ``NOVACRON_…`` variables. One that names no key is a warning at most: others set
+        variables with this prefix as well, such as Kubernetes for a service of this name."""
+        self.stack.append({})
+        names = {name for name in environ if name.startswith(keys.PREFIX)} - keys.OTHER_VARIABLES
+        # Short names first, so that they are there when the long one is compared with them.
+        for name in sorted(names, key=lambda name: (name not in keys.SHORT_VARIABLES, name)):
+            source, path = Source("environment", name), tuple(_parts(name))
+            key = keys.find(path)
+            if key is None or not all(path):
+                if warn:
+                    self._idle_variables.append(_unknown_variable(name, source))
+                continue
+            value = keys.from_text(environ[name], keys.shape_at(key, path))
+            before = self.stack[-1].get(path)
+            if before is not None and before.value != value:
+                message = f"differs from {before.source}, which sets the same key"
+                self.problems.append(
+                    Problem(".".join(path), source, message, "one of the two variables")
+                )
+            self._put(key, path, value, source)
+
+    def add_overrides(self, overrides: Mapping[str, Any] | Iterable[Override]) -> None:
+        """Add the command line. A later flag wins over an earlier one."""
+        self.stack.append({})
+        if isinstance(overrides, Mapping):
+            overrides = [Override(key, value) for key, value in overrides.items()]
+        for name, value, flag in overrides:
+            source, path = Source("command line", flag), tuple(name.split("."))
+            if key := keys.find(path):
+                if isinstance(value, str):
+                    value = keys.from_text(value, keys.shape_at(key, path))
+                self._put(key, path, value, source)
+            elif path in keys.sections():
+                self.problems.append(Problem(name, source, "is a section", "one of its keys"))
+            else:
+                self._unknown(path, source)
+
+    def profile(self) -> Layer:
+        """The profile of the network mode that the layers choose."""
+        entry = self.merged({}).get(("dwcp", "mode"))
+        source = Source("profile", str(entry.value) if entry else "auto")
+        values = PROFILES.get(source.name, {})
+        return {tuple(name.split(".")): Entry(value, source) for name, value in values.items()}
+
+    def merged(self, below: Layer) -> Layer:
+        """All layers as one, on top of *below*."""
+        merged = dict(below)
+        for layer in self.stack:
+            for path, entry in layer.items():
+                merged.pop(path, None)  # So that the order is that of precedence.
+                merged[path] = entry
+        return merged
+
+    def warnings(self) -> list[Problem]:
+        """Names that set nothing. A variable that a reference (``env:NAME``) names is no mistake."""
+        entries = self.merged({}).items()
+        named = [
+            entry.value for path, entry in entries if (key := keys.find(path)) and key.reference
+        ]
+        idle = [one for one in self._idle_variables if f"env:{one.source.name}" not in named]
+        return self._ignored + idle
+
+    def _descend(self, node: Node, prefix: Path, source: Source) -> None:
+        for name, child in node.value.items():
+            path = (*prefix, name)
+            place = source._replace(line=child.line, column=child.column)
+            key = keys.find(path)
+            is_map = key is not None and path == key.path and key.shape.base == "map"
+            if isinstance(child.value, dict) and (is_map or path in keys.sections()):
+                self._descend(child, path, source)
+            elif key is not None:
+                self._put(key, path, plain(child), place)
+            elif path not in keys.sections():
+                meant = (*prefix, *_parts(name))
+                if len(meant) > len(path) and keys.find(meant) is not None:
+                    self.problems.append(_not_nested(meant, path, child, place))
+                else:
+                    self._unknown(meant, place)
             elif child.value is not None:
                 accepted = "a mapping of its keys"
                 if isinstance(child.value, str) and ":" in child.value:
                     accepted += ", with a blank after each colon"
-                problems.append(Problem(".".join(path), place, "is a section", accepted))
-            continue
-        key = keys.all_keys().get(path)
-        if key is None:
-            meant = (*prefix, *_parts(name))
-            if len(meant) > len(path) and keys.find(meant) is not None:
-                problems.append(_not_nested(meant, path, child, place))
-            else:
-                unknown.append(unknown_key(meant, place))
-        elif key.shape.base == "map" and isinstance(child.value, dict):
-            for entry, value in child.value.items():
-                _put(
-                    layer,
-                    (*path, entry),
-                    plain(value),
-                    source._replace(line=value.line, column=value.column),
-                )
+                self.problems.append(Problem(".".join(path), place, "is a section", accepted))
+
+    def _put(self, key: keys.Key, path: Path, value: Any, source: Source) -> None:
+        """Enter *value* in the top layer; a map entry by entry, so that layers merge by name."""
+        value = keys.natural(value, keys.shape_at(key, path))
+        if path == key.path and key.shape.base == "map" and isinstance(value, dict | None):
+            for name, item in (value or {}).items():
+                self.stack[-1][(*path, name)] = Entry(item, source)
         else:
-            _put(layer, path, plain(child), place)
+            self.stack[-1][path] = Entry(value, source)
+
+    def _unknown(self, path: Path, source: Source) -> None:
+        """A key of another release is a warning; any other unknown key is a problem."""
+        name = ".".join(path)
+        if name in keys.RETIRED or source.layer == "restored":
+            message = "this release has no such key, so it sets nothing"
+            self._ignored.append(Problem(name, source, message, nearest=keys.RETIRED.get(name, "")))
+        else:
+            self.problems.append(unknown_key(path, source))
+
+
+def _tree(value: Any) -> Node:
+    if isinstance(value, Mapping):
+        value = {str(key): _tree(item) for key, item in value.items()}
+    elif isinstance(value, list | tuple):
+        value = [_tree(item) for item in value]
+    return Node(value, 0, 0)
 
 
 def _parts(name: str) -> list[str]:
@@ -106,21 +196,6 @@ def _not_nested(meant: Path, written: Path, node: Node, place: Source) -> Proble
     )
 
 
-def _put(layer: Layer, path: Path, value: Any, source: Source) -> None:
-    """Enter *value*, a map one by one so that layers merge by name."""
-    key = keys.find(path)
-    if key is not None:
-        value = keys.natural(value, keys.shape_at(key, path))
-        if path == key.path and key.shape.base == "map":
-            if value is None:
-                return
-            if isinstance(value, dict):
-                for name, item in value.items():
-                    layer[(*path, name)] = Entry(item, source)
-                return
-    layer[path] = Entry(value, source)
-
-
 def unknown_key(path: Path, source: Source) -> Problem:
     """The problem of a key that is not in the schema."""
     name = ".".join(path)
@@ -138,110 +213,6 @@ def unknown_key(path: Path, source: Source) -> Problem:
     return Problem(name, source, "there is no such key", nearest=guess)
 
 
-def ignored(unknown: Problem) -> Problem:
-    """*unknown* as a warning."""
-    instead = keys.RETIRED.get(unknown.key, "")
-    return unknown._replace(
-        message="this release has no such key, so it sets nothing", nearest=instead
-    )
-
-
-def sort_unknown(
-    unknown: Iterable[Problem], problems: list[Problem], warnings: list[Problem]
-) -> None:
-    """Add to *warnings* those that earlier releases knew, and the others to *problems*."""
-    for problem in unknown:
-        if problem.key in keys.RETIRED:
-            warnings.append(ignored(problem))
-        else:
-            problems.append(problem)
-
-
-def from_flat(values: Mapping[str, Any], source: Source, problems: list[Problem]) -> Layer:
-    """Entries of dotted keys and typed values: a profile, or a stored copy."""
-    layer: Layer = {}
-    for name, value in values.items():
-        path = tuple(name.split("."))
-        if keys.find(path) is None:
-            problems.append(unknown_key(path, source))
-        else:
-            _put(layer, path, value, source)
-    return layer
-
-
-def from_overrides(
-    overrides: Mapping[str, Any] | Iterable[Override],
-    problems: list[Problem],
-    unknown: list[Problem],
-) -> Layer:
-    """Entries of the command line. A later flag wins over an earlier one."""
-    layer: Layer = {}
-    if isinstance(overrides, Mapping):
-        overrides = [Override(key, value) for key, value in overrides.items()]
-    for override in overrides:
-        source = Source("command line", override.flag)
-        path = tuple(override.key.split("."))
-        key = keys.find(path)
-        if key is None:
-            if path in keys.sections():
-                problems.append(Problem(override.key, source, "is a section", "one of its keys"))
-            else:
-                unknown.append(unknown_key(path, source))
-            continue
-        value = override.value
-        if isinstance(value, str):
-            value = keys.from_text(value, keys.shape_at(key, path))
-        _put(layer, path, value, source)
-    return layer
-
-
-def from_environment(
-    environ: Mapping[str, str], problems: list[Problem]
-) -> tuple[Layer, list[Problem]]:
-    """Entries of ``NOVACRON_…`` variables, and warnings of those that name no key.
-
-    They are no more than that: others put variables with this prefix into an environment as well, such
-    as Kubernetes for a service of this name. One that a reference such as ``env:NOVACRON_MASTER_KEY``
-    names is no mistake at all, and which those are is only known when all layers are merged.
-    """
-    layer: Layer = {}
-    unknown: list[Problem] = []
-    # Short names first, so that they are there when the long one is compared with them.
-    names = sorted(
-        (
-            name
-            for name in environ
-            if name.startswith(keys.PREFIX) and name not in keys.OTHER_VARIABLES
-        ),
-        key=lambda name: (name not in keys.SHORT_VARIABLES, name),
-    )
-    for name in names:
-        source = Source("environment", name)
-        short = keys.SHORT_VARIABLES.get(name)
-        path = (
-            tuple(short.split("."))
-            if short
-            else tuple(part.lower() for part in name[len(keys.PREFIX) :].split("__"))
-        )
-        key = keys.find(path)
-        if key is None or not all(path):
-            unknown.append(_unknown_variable(name, source))
-            continue
-        value = keys.from_text(environ[name], keys.shape_at(key, path))
-        before = layer.get(path)
-        if before is not None and before.value != value:
-            problems.append(
-                Problem(
-                    ".".join(path),
-                    source,
-                    f"differs from {before.source}, which sets the same key",
-                    "one of the two variables",
-                )
-            )
-        _put(layer, path, value, source)
-    return layer, unknown
-
-
 def _unknown_variable(name: str, source: Source) -> Problem:
     known = [key.variable for key in keys.all_keys().values()] + list(keys.SHORT_VARIABLES)
     return Problem(
@@ -250,13 +221,3 @@ def _unknown_variable(name: str, source: Source) -> Problem:
         "no configuration key has this variable, so it sets nothing",
         nearest=nearest(name, known),
     )
-
-
-def merge(layers: Sequence[Layer]) -> Layer:
-    """One layer, the later ones of *layers* winning."""
-    merged: Layer = {}
-    for layer in layers:
-        for path, entry in layer.items():
-            merged.pop(path, None)  # So that the order is that of precedence.
-            merged[path] = entry
-    return merged

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -43,12 +42,13 @@ class Inputs(Record):
 
     overrides: Mapping[str, Any] | tuple[Override, ...] = ()
     environ: Mapping[str, str] = {}
-    profile: str | None = None
+
+    def __repr__(self) -> str:
+        return "Inputs(…)"  # A variable may hold the secret that a reference names.
 
 
-@dataclass(frozen=True, slots=True)
-class LoadedConfiguration:
-    """What :func:`novacron.config.load` returns. Holds references to secrets, never secrets."""
+class LoadedConfiguration(Record):
+    """The settings and their origins. Holds references to secrets, never secrets."""
 
     settings: Settings
     digest: str
@@ -57,12 +57,12 @@ class LoadedConfiguration:
     """In the order given, absolute."""
     file_digests: tuple[str, ...] = ()
     """SHA-256 of each file as it was read."""
-    entries: Mapping[KeyPath, Entry] = field(default_factory=dict)
+    entries: Mapping[KeyPath, Entry] = {}
     """Every key that is not at its default, with its source."""
     warnings: tuple[Problem, ...] = ()
-    """What looks like a mistake and keeps nobody from using the rest."""
-    inputs: Inputs | None = field(default=Inputs(), repr=False, compare=False)
-    """None for a restored copy. Not in the repr: a variable may hold what a reference names."""
+    """Likely mistakes that do not prevent a boot."""
+    inputs: Inputs | None = Inputs()
+    """None for a restored copy."""
 
     def keys(self) -> tuple[str, ...]:
         """Every key, dotted, in the order of the schema."""

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import argparse
+import json
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from novacron.config.loaded import LoadedConfiguration
 from novacron.config.loading import data_directory_for, default_data_dir, load, restore
 from novacron.config.provenance import Override
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError
-
-if TYPE_CHECKING:
-    import argparse
+from novacron.sealed import read_sealed
 
 _SHORTHANDS = {
     "data_dir": ("--data-dir", "system.data_dir"),
@@ -51,20 +51,14 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         help="set one key, e.g. --set api.port=0; may be given again. Secrets do not belong on a "
         "command line: set a reference",
     )
-    group.add_argument("--data-dir", metavar="DIR", help="short for --set system.data_dir=DIR")
-    group.add_argument(
-        "--log-level", metavar="LEVEL", help="short for --set system.log_level=LEVEL"
-    )
-    group.add_argument(
-        "--log-format", metavar="FORMAT", help="short for --set system.log_format=FORMAT"
-    )
+    for flag, key in _SHORTHANDS.values():
+        value = flag.rpartition("-")[2].upper()
+        group.add_argument(flag, metavar=value, help=f"short for --set {key}={value}")
 
 
 def _setting(text: str) -> Override:
     key, equals, value = text.partition("=")
     if not equals or not key.strip():
-        import argparse
-
         raise argparse.ArgumentTypeError("KEY=VALUE is expected, for example api.port=0")
     # Not the value: it may be long, or a secret by mistake.
     return Override(key.strip(), value, f"--set {key.strip()}")
@@ -101,8 +95,6 @@ def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
       ConfigInvalidError, ConfigUnreadableError: as :func:`novacron.config.load`.
     """
     if not named_files(args, os.environ):
-        from novacron.config.running import running_configuration
-
         root = find_data_directory(args, os.environ)
         copy = running_configuration(DataDirectory(root))
         if copy is not None:
@@ -112,6 +104,27 @@ def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
     # A file that only the node may read keeps nobody from asking the node.
     files = named_files(args, os.environ) or usual_file(os.R_OK)
     return load(files, overrides_from(args), os.environ)
+
+
+def running_configuration(data: DataDirectory) -> Mapping[str, Any] | None:
+    """The configuration that the node on *data* runs with, from its boot state: the files may have
+    changed since. None where no node runs, or where it is another user's."""
+    try:
+        # It names files with secrets, and programs: root does not follow what another user wrote.
+        if os.stat(data.boot).st_uid not in (0, os.geteuid()):
+            return None
+        holder = json.loads(data.lock.read_bytes())
+        os.kill(int(holder["pid"]), 0)
+        # After a reload the first is the newer one; at a boot with what ran before, the second.
+        for name in ("last-known-good.json", "checkpoint.json"):
+            body = read_sealed(data.boot / name)
+            if body is not None and body["boot_id"] == holder["boot_id"]:
+                found: Mapping[str, Any] = body["configuration"]
+                return found
+    except (OSError, ValueError, KeyError, TypeError):
+        # Not there yet, or damaged: the files and variables say what they say.
+        pass
+    return None
 
 
 def named_files(args: argparse.Namespace, environ: Mapping[str, str]) -> tuple[str, ...]:

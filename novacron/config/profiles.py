@@ -1,4 +1,4 @@
-"""What each network mode changes of the defaults.
+"""The defaults that each network mode changes.
 
 Small on purpose: only keys whose best value really depends on the distance between nodes.
 """

@@ -1,4 +1,4 @@
-"""What is generated from the schema: the commented default file, the reference page, JSON Schema.
+"""Generates the commented default file, the reference page and JSON Schema from the schema.
 
 ``python -m novacron.config.reference`` writes both files of the repository anew.
 """
@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -28,16 +28,11 @@ def as_yaml(value: Any) -> str:
     return json.dumps(as_plain(value), ensure_ascii=False)
 
 
-def _comment(text: str, indent: str, width: int = 96) -> Iterator[str]:
-    line = ""
-    for word in text.split():
-        if line and len(indent) + 2 + len(line) + 1 + len(word) > width:
-            yield f"{indent}# {line}"
-            line = word
-        else:
-            line = f"{line} {word}" if line else word
-    if line:
-        yield f"{indent}# {line}"
+def _comment(text: str, indent: str) -> list[str]:
+    lines = textwrap.wrap(
+        " ".join(text.split()), 94 - len(indent), break_long_words=False, break_on_hyphens=False
+    )
+    return [f"{indent}# {line}" for line in lines]
 
 
 def _section_doc(path: tuple[str, ...]) -> str:

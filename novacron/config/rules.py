@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from itertools import combinations
 from typing import Any
 
+from novacron.address import is_address, is_wildcard, partition_address
 from novacron.config import keys
 from novacron.config.errors import Problem
 from novacron.config.layers import Layer
-from novacron.config.provenance import DEFAULT, Path, Source
+from novacron.config.provenance import DEFAULT
 from novacron.config.schema import URL, AlertSettings, Settings
+
+Broken = Callable[[tuple[str, ...], str, str], None]
+"""Reports a broken rule: its keys, what is wrong, and what is accepted."""
 
 _WINDOW_CHUNKS = 4
 """Chunks a window must hold at least: with fewer, streams wait for each other's acknowledgements."""
@@ -20,16 +25,10 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     """Every rule *settings* break, at the key that was set rather than at one left alone."""
     problems: list[Problem] = []
 
-    def source(*names: str) -> tuple[str, Source]:
-        paths: list[Path] = [tuple(name.split(".")) for name in names]
-        for name, path in zip(names, paths, strict=True):
-            if path in merged:
-                return name, merged[path].source
-        return names[0], DEFAULT
-
     def broken(names: tuple[str, ...], message: str, accepted: str) -> None:
-        key, where = source(*names)
-        problems.append(Problem(key, where, message, accepted))
+        key = next((name for name in names if tuple(name.split(".")) in merged), names[0])
+        entry = merged.get(tuple(key.split(".")))
+        problems.append(Problem(key, entry.source if entry else DEFAULT, message, accepted))
 
     security = settings.security
     if security.renew_before_days >= security.certificate_days:
@@ -39,18 +38,18 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
             f"{security.renew_before_days} days before it ends, which is always",
             "security.renew_before_days less than security.certificate_days",
         )
-    trio = {
+    files = {
         "security.ca_certificate": security.ca_certificate,
         "security.certificate": security.certificate,
         "security.private_key": security.private_key,
     }
-    if any(trio.values()) and not all(trio.values()):
-        missing = [name for name, value in trio.items() if not value]
-        given = tuple(name for name, value in trio.items() if value)
+    if any(files.values()) and not all(files.values()):
+        missing = [name for name, value in files.items() if not value]
+        given = tuple(name for name, value in files.items() if value)
         broken(
             given,
             f"{' and '.join(missing)} {'is' if len(missing) == 1 else 'are'} not set",
-            "all of " + ", ".join(trio) + ", or none",
+            "all of " + ", ".join(files) + ", or none",
         )
 
     boot = settings.boot
@@ -132,8 +131,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
             )
     for section, listener in _listeners(settings).items():
         address = listener.listen_address or ""
-        host, colon, port = address.rpartition(":")
-        if colon and port.isdecimal() and (":" not in host or host.endswith("]")):
+        if (partition_address(address)[1] or "").isdecimal():
             broken(
                 (f"{section}.listen_address",),
                 f"{address!r} is an address and a port",
@@ -141,11 +139,11 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
             )
     _broken_amst(settings, broken)
     problems += _odd_paths(merged)
-    problems += _shared_ports(settings, merged)
+    _check_ports(settings, broken)
     return problems
 
 
-def _broken_amst(settings: Settings, broken: Callable[[tuple[str, ...], str, str], None]) -> None:
+def _broken_amst(settings: Settings, broken: Broken) -> None:
     amst = settings.dwcp.amst
     if amst.encryption == "off" and settings.dwcp.mode != "datacenter":
         broken(
@@ -209,9 +207,7 @@ def _listeners(settings: Settings) -> dict[str, Any]:
     }
 
 
-def _check_receivers(
-    alerts: AlertSettings, broken: Callable[[tuple[str, ...], str, str], None]
-) -> None:
+def _check_receivers(alerts: AlertSettings, broken: Broken) -> None:
     if not all(re.fullmatch(URL, url) for url in alerts.alertmanagers):
         accepted = "http(s)://host:port of each, without user and password"
         broken(("monitoring.alerts.alertmanagers",), "it names no place", accepted)
@@ -233,41 +229,17 @@ def _check_receivers(
 
 
 def _is_host_and_port(text: str) -> bool:
-    host, _, port = text.rpartition(":")
-    inner = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-    return (
-        bool(inner)
-        and (inner != host or ":" not in host)
-        and not set(host) & set("/@ \t")
-        and port.isascii()
-        and port.isdigit()
-        and len(port) <= 5
-        and 0 < int(port) < 65536
-    )
+    return is_address(text) and not set(text) & set("/@ \t")
 
 
-def _shared_ports(settings: Settings, merged: Layer) -> list[Problem]:
+def _check_ports(settings: Settings, broken: Broken) -> None:
     """Two listeners on one address and port: the second could never bind."""
-    wildcard = ("0.0.0.0", "::", "")
-    listeners = [
-        (section, listener.listen_address or settings.network.listen_address, listener.port)
-        for section, listener in _listeners(settings).items()
-    ]
-    problems = []
-    for index, (section, address, port) in enumerate(listeners):
-        for other, other_address, other_port in listeners[:index]:
-            if port == 0 or port != other_port:
-                continue
-            if address == other_address or address in wildcard or other_address in wildcard:
-                mine, theirs = (*section.split("."), "port"), (other, "port")
-                path = mine if mine in merged or theirs not in merged else theirs
-                entry = merged.get(path)
-                problems.append(
-                    Problem(
-                        ".".join(path),
-                        entry.source if entry else DEFAULT,
-                        f"{section}.port and {other}.port are both {port} on one address",
-                        "a different port for each, or 0 for a free one",
-                    )
-                )
-    return problems
+    for (first, one), (second, other) in combinations(_listeners(settings).items(), 2):
+        hosts = {each.listen_address or settings.network.listen_address for each in (one, other)}
+        overlap = len(hosts) == 1 or any(not host or is_wildcard(host) for host in hosts)
+        if overlap and one.port == other.port != 0:
+            broken(
+                (f"{second}.port", f"{first}.port"),
+                f"{second}.port and {first}.port are both {one.port} on one address",
+                "a different port for each, or 0 for a free one",
+            )

@@ -1,4 +1,4 @@
-"""What the sections of the configuration are made of: units, marks, and their base class.
+"""The base class of configuration sections, and the units and marks of their keys.
 
 Annotations in this package's schema are objects and not strings, for cheapness: see
 :mod:`novacron.config.schema`.

@@ -6,15 +6,40 @@ validators built, and so that a wrong value is reported also where a higher laye
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
 from novacron.config import keys
-from novacron.config.errors import Problem
-from novacron.config.layers import Layer
+from novacron.config.errors import ConfigInvalidError, Problem
+from novacron.config.layers import Layer, Layers
+from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.provenance import Path
+from novacron.config.rules import broken_rules
 from novacron.config.schema import Settings
+
+
+def validated(layers: Layers, profile: Layer) -> LoadedConfiguration:
+    """The configuration that *layers* make on top of *profile*.
+
+    Raises:
+      ConfigInvalidError: lists every problem.
+    """
+    problems = layers.problems + [one for layer in layers.stack for one in validate_layer(layer)]
+    merged, warnings = layers.merged(profile), tuple(layers.warnings())
+    if not problems:
+        sections: dict[str, Any] = {
+            name: _section_model(name).model_validate(values)
+            for name, values in _nested(merged).items()
+        }
+        settings = Settings.model_construct(**sections)
+        problems = broken_rules(settings, merged)
+    if problems:
+        raise ConfigInvalidError([*problems, *warnings])
+    return LoadedConfiguration(
+        settings, digest_of(settings), entries=merged, warnings=warnings, inputs=None
+    )
 
 
 def _nested(layer: Layer) -> dict[str, dict[str, Any]]:
@@ -91,30 +116,7 @@ def _type_words(value: Any) -> str:
 
 def shown(value: Any) -> str:
     """*value* as an error message repeats it: short, on one line."""
-    import json
-
     text = json.dumps(value, ensure_ascii=False, default=repr)
     # A variable may hold bytes that are no text.
     text = text.encode("utf-8", "backslashreplace").decode("utf-8")
     return text if len(text) <= 60 else text[:57] + "..."
-
-
-def settings_from(merged: Layer) -> Settings:
-    """Settings of *merged*, every layer of which was validated."""
-    tree = _nested(merged)
-    built: dict[str, Any] = {
-        name: _section_model(name).model_validate(values) for name, values in tree.items()
-    }
-    return Settings.model_construct(**built)
-
-
-def referenced_variables(merged: Layer) -> set[str]:
-    """Names of the environment variables that references in *merged* name."""
-    return {
-        entry.value[4:]
-        for path, entry in merged.items()
-        if isinstance(entry.value, str)
-        and entry.value.startswith("env:")
-        and (key := keys.find(path)) is not None
-        and key.reference
-    }

@@ -13,7 +13,8 @@ from novacron.boot.plan import as_text, plan
 from novacron.boot.registry import Definition
 from novacron.boot.report_store import ReportStore
 from novacron.component import Criticality, JsonObject
-from novacron.config import LoadedConfiguration, Problem, data_directory_for
+from novacron.config import LoadedConfiguration, data_directory_for
+from novacron.config.errors import Problem
 from novacron.config.options import load_beside_node, load_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NovaCronError

@@ -4,7 +4,7 @@ from typing import Any, cast
 
 import pytest
 
-from novacron.api.views import component_view, node_status
+from novacron.api.operations.status import component_view, node_status
 from novacron.component import ComponentState, Health, HealthState, NodeView
 from tests.api.stand_ins import NodeStandIn, component_status
 

@@ -12,8 +12,9 @@ import pytest
 import trio
 
 from novacron.component import HealthDepth, HealthState
-from novacron.config import ConfigInvalidError, Configuration, load, restore
-from novacron.config.component import RestoredConfigurationError, changes, merged
+from novacron.config import load, restore
+from novacron.config.component import Configuration, RestoredConfigurationError, changes, merged
+from novacron.config.errors import ConfigInvalidError
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError, DeniedError, InvalidError, TransientError, UnavailableError
 

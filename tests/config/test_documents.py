@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.config import ConfigInvalidError, ConfigUnreadableError, load, yaml_document
+from novacron.config import load, yaml_document
 from novacron.config.documents import (
     MAX_DEPTH,
     MAX_FILE_BYTES,
@@ -21,6 +21,7 @@ from novacron.config.documents import (
     parse_json,
     plain,
 )
+from novacron.config.errors import ConfigInvalidError, ConfigUnreadableError
 from novacron.config.yaml_document import parse_yaml
 
 JSON_VALUES = st.recursive(
@@ -138,7 +139,7 @@ def test_a_mistake_in_yaml_is_named_with_its_place(
         ('{\n  "a": 1,\n}', "a key in double quotes", 3, 1),
         ('{"a" 1}', "a colon", 1, 6),
         ('{"a": 1 "b": 2}', "a comma or a closing brace", 1, 9),
-        ("[1 2]", "a comma or a closing bracket", 1, 4),
+        ("[1 2]", "a comma or a closing brace or bracket", 1, 4),
         ('{"a": nul}', "a JSON value", 1, 7),
         ('{"a": "x\n"}', "control character", 1, 9),
         ("{} x", "more after the end", 1, 4),

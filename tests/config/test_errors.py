@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from novacron.config import ConfigInvalidError, Override, load
+from novacron.config import Override, load
+from novacron.config.errors import ConfigInvalidError
 from novacron.errors import ConfigError, InvalidError
 
 

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from novacron.config import ConfigInvalidError, load
+from novacron.config import load
+from novacron.config.errors import ConfigInvalidError
 
 ACCEPTED: list[tuple[str, Any]] = [
     ("codec", "auto"),

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from novacron.config import ConfigInvalidError, Problem, load
+from novacron.config import load
+from novacron.config.errors import ConfigInvalidError, Problem
 from novacron.config.keys import Key, Shape, all_keys
 
 TEXT = st.text(
@@ -70,7 +71,7 @@ def problems_of(**arguments: Any) -> tuple[Problem, ...]:
 
 def plain_keys() -> list[Key]:
     """Keys whose value is free within their type: no pattern."""
-    return [key for key in all_keys().values() if "accepted" not in key.extra]
+    return [key for key in all_keys().values() if key.accepted == key.shape.words]
 
 
 @st.composite

@@ -9,14 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from novacron.config import (
-    ConfigInvalidError,
-    Override,
-    data_directory_for,
-    keys,
-    load,
-    restore,
-)
+from novacron.config import Override, data_directory_for, keys, load, restore
+from novacron.config.errors import ConfigInvalidError
 from novacron.config.schema import Settings
 
 
@@ -90,14 +84,8 @@ def test_the_profile_follows_the_mode_from_whichever_layer_sets_it() -> None:
         load(overrides={"dwcp.mode": "internet"}, environ={"NOVACRON_DWCP_MODE": "datacenter"}),
         load(environ={"NOVACRON_DWCP_MODE": "internet"}),
         load(environ={"NOVACRON_DWCP__MODE": "internet"}),
-        load(environ={}, profile="internet"),
     ):
         assert loaded.settings.network.ping_interval == 15.0
-
-
-def test_a_forced_mode_wins_over_the_measured_profile() -> None:
-    loaded = load(overrides={"dwcp.mode": "datacenter"}, environ={}, profile="internet")
-    assert loaded.settings.network.ping_interval == 1.0
 
 
 def test_maps_merge_by_name_across_layers(tmp_path: Path) -> None:
@@ -147,7 +135,7 @@ def test_two_variables_that_disagree_about_a_key_are_refused() -> None:
 
 
 def test_other_variables_are_none_of_its_business() -> None:
-    assert load(environ={"PATH": "x", "NOVACRONX": "y"}) is load(environ={})
+    assert load(environ={"PATH": "x", "NOVACRONX": "y"}) == load(environ={})
 
 
 def test_a_later_flag_wins_and_is_named() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.config import ConfigInvalidError, ConfigUnreadableError
+from novacron.config.errors import ConfigInvalidError, ConfigUnreadableError
 from novacron.config.options import add_configuration_options, load_from
 
 

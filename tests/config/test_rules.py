@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from novacron.config import ConfigInvalidError, load
+from novacron.config import load
+from novacron.config.errors import ConfigInvalidError
 
 BROKEN: list[tuple[dict[str, Any], str, str]] = [
     ({"security.renew_before_days": 90}, "security.renew_before_days", "which is always"),

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from novacron.config import ConfigInvalidError, load
+from novacron.config import load
+from novacron.config.errors import ConfigInvalidError
 from novacron.config.keys import all_keys
 
 

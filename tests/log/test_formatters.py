@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.config import ConfigInvalidError, load
+from novacron.config import load
+from novacron.config.errors import ConfigInvalidError
 from novacron.log import bind
 from novacron.log.formatters import MAX_LINE, JsonFormatter, PlainFormatter, timestamp
 

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from novacron.api.answering import Answering
+from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.data_directory import DataDirectory
@@ -52,7 +52,7 @@ async def pair(new_data_directory):
             names = ("machines", "images", "tasks", "leaving")
             known = {name: getattr(parts, name) for name in names} | vars(parts.swarm)
             services = SimpleNamespace(orchestration=SimpleNamespace(available=True, **known))
-            Answering(Router(services).operations, Streams(services), Audit(), host.peers)
+            ForwardedCalls(Router(services).operations, Streams(services), Audit(), host.peers)
         yield a, b
     for host in hosts:
         host.end()

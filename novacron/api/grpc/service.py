@@ -17,8 +17,8 @@ from novacron.api.operations import Operation
 from novacron.api.operations.operation import named_node
 from novacron.api.rest.call import Call, Disconnected
 from novacron.api.rest.problems import status_of
-from novacron.api.rest.reading import read_fields
 from novacron.api.rest.router import PREFIX, check_node
+from novacron.api.rest.validation import read_fields
 from novacron.api.websocket.streams import END, STOPPED, end_with_token
 from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header

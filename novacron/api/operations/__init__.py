@@ -1,6 +1,15 @@
-"""The table of operations: what a node does for whoever may ask, whichever way they ask.
+"""Every operation of a node. REST, OpenAPI, gRPC and calls forwarded by other nodes read this table.
 
-Importing it imports no web framework, no Pydantic and no records: every boot does so.
+To add an operation:
+
+1. Write its handler in the module of its subject, under ``@operation(name, route)``; ``vms.py`` has
+   examples. A new module's group goes into ``_GROUPS`` below.
+2. Declare the request in ``requests.py`` (about machines: ``novacron/orchestration/requests.py``) and
+   the answer in ``answers/``.
+3. If its action is new, give it a role in ``novacron/security/access/policy.py``.
+4. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
+
+Every boot imports this package, so it imports no Pydantic records.
 """
 
 from __future__ import annotations
@@ -24,7 +33,7 @@ from novacron.api.operations.trust import Trust
 from novacron.api.operations.vms import Vms
 
 if TYPE_CHECKING:
-    from novacron.api.services import Services
+    from novacron.api.component import Services
 
 __all__ = ["Operation", "table"]
 

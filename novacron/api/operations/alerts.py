@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -15,14 +15,17 @@ if TYPE_CHECKING:
 
 
 class Alerts(Group):
+    @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList")
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
         """The alerts of this node that fire or are pending, and how their delivery goes."""
         return await (await self._alerting()).view()
 
+    @operation("alert.rules", "GET /alerts/rules", action="alert.read", answer="AlertRuleList")
     async def rules(self, caller: Caller, request: Nothing) -> JsonObject:
         """The alert rules that this node evaluates."""
         return (await self._alerting()).rules()
 
+    @operation("alert.test", "POST /alerts/test", answer="AlertDelivery")
     async def test(self, caller: Caller, request: Nothing) -> JsonObject:
         """Send a test alert to each configured receiver, and say which took it."""
         return await (await self._alerting()).test(str(caller))
@@ -38,11 +41,3 @@ class Alerts(Group):
                 key="monitoring.alerts.enabled",
             )
         return found
-
-    def table(self) -> tuple[Operation, ...]:
-        row, read, test = Operation, "alert.read", "alert.test"
-        return (
-            row("alert.list", read, "GET", "/alerts", self.all, answer="AlertList"),
-            row("alert.rules", read, "GET", "/alerts/rules", self.rules, answer="AlertRuleList"),
-            row("alert.test", test, "POST", "/alerts/test", self.test, answer="AlertDelivery"),
-        )

@@ -1,4 +1,4 @@
-"""Who asks for an operation."""
+"""The caller of an operation, as its handler sees it."""
 
 from __future__ import annotations
 
@@ -12,19 +12,18 @@ if TYPE_CHECKING:
 
 
 class Caller:
-    """Who asks, and how; and what the call turned out to be about."""
+    """An authenticated principal, and how its call arrived."""
 
     __slots__ = ("here", "principal", "private", "target", "via")
 
     def __init__(self, principal: Principal, *, private: bool = True, via: str = "") -> None:
         self.principal = principal
         self.via = via
-        """Id of the node that he asked, where that has passed the call on. That is who he is by its word
-        alone."""
+        """Id of the node that forwarded the call. Only that node has authenticated the caller."""
         self.here = bool(via)
-        """Whether he means this very node, rather than whichever is best."""
+        """Whether the caller means this very node, rather than whichever is best."""
         self.private = private
-        """Whether nobody else can read what comes and goes."""
+        """Whether the connection is encrypted."""
         self.target = ""
         """What the audit log names, where the path does not say it."""
 

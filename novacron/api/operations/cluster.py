@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -18,6 +17,9 @@ if TYPE_CHECKING:
 
 
 class Cluster(Group):
+    orchestrated = True
+
+    @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read", answer="ClusterVms")
     async def vms(self, caller: Caller, request: ListAll) -> JsonObject:
         """The machines of all nodes: `vms` are those of this node, as `GET /vms` has them, `elsewhere` those
         of the others. `nodes` says which of these did not answer: their machines are as they were known last."""
@@ -30,6 +32,23 @@ class Cluster(Group):
             "nodes": [_answered(one) for one in neighbours],
         }
 
+    @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
+    async def tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
+        """The tasks of all nodes: `tasks` are those of this node, as `GET /tasks` has them, `elsewhere` those of
+        the others that answer, newest first."""
+        orchestration = self._orchestration
+        others = await orchestration.forwarder.ask_each("task.list", request, caller.principal)
+        elsewhere = [
+            {**task, "node": node.name} for node, answer in others for task in answer["tasks"]
+        ]
+        return {
+            "tasks": list(orchestration.tasks.list(request.state)),
+            "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
+        }
+
+    @operation(
+        "cluster.node.list", "GET /cluster/nodes", action="peers.read", answer="ClusterNodes"
+    )
     async def nodes(self, caller: Caller, request: Nothing) -> JsonObject:
         """Every node of the cluster as `GET /nodes` has it, with what its host has for machines, and who has a
         session with it. One that does not answer is unknown, not dead: others may see it."""
@@ -76,19 +95,7 @@ class Cluster(Group):
             rows.append(found)
         return {"nodes": rows}
 
-    async def tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
-        """The tasks of all nodes: `tasks` are those of this node, as `GET /tasks` has them, `elsewhere` those of
-        the others that answer, newest first."""
-        orchestration = self._orchestration
-        others = await orchestration.forwarder.ask_each("task.list", request, caller.principal)
-        elsewhere = [
-            {**task, "node": node.name} for node, answer in others for task in answer["tasks"]
-        ]
-        return {
-            "tasks": list(orchestration.tasks.list(request.state)),
-            "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
-        }
-
+    @operation("node.remove", "DELETE /cluster/nodes/{node}", answer="RemovedNode")
     async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
         """Have all nodes forget one that is gone for good. One that any of them sees is refused. Its machines that
         are to survive it start on others."""
@@ -121,44 +128,6 @@ class Cluster(Group):
             f"{node.name} is not gone",
             why=why,
             remedy=f"`novacron node drain {node.name}`, stop it, and remove it then",
-        )
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, method="GET", orchestrated=True)
-        return (
-            row(
-                name="cluster.vm.list",
-                action="vm.read",
-                path="/cluster/vms",
-                handler=self.vms,
-                request="ListAll",
-                answer="ClusterVms",
-            ),
-            row(
-                name="cluster.task.list",
-                action="task.read",
-                path="/cluster/tasks",
-                handler=self.tasks,
-                request="ListTasks",
-                answer="ClusterTasks",
-            ),
-            row(
-                name="cluster.node.list",
-                action="peers.read",
-                path="/cluster/nodes",
-                handler=self.nodes,
-                answer="ClusterNodes",
-            ),
-            Operation(
-                "node.remove",
-                "node.remove",
-                "DELETE",
-                "/cluster/nodes/{node}",
-                self.remove,
-                "OfHost",
-                "RemovedNode",
-                orchestrated=True,
-            ),
         )
 
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 from novacron.security import Role
 
@@ -17,15 +16,20 @@ if TYPE_CHECKING:
 
 
 class Models(Group):
+    orchestrated = True
+
+    @operation("ml.list", "GET /models", action="ml.read", answer="MlModelList")
     async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """The models of this node, with their versions."""
         engine = await self._orchestration.learning.engine()
         return {"models": [await served.view() for served in engine.models]}
 
+    @operation("ml.read", "GET /models/{model}", answer="MlModel")
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """One model: how it does on this node, and the cards of all its versions or of one."""
         return await (await self._served(request)).view(request.version)
 
+    @operation("ml.train", "POST /models/{model}/train")
     async def train(self, caller: Caller, request: requests.TrainModel) -> JsonObject:
         """Learn a new version from the first four fifths of the data, and judge it on the rest."""
         if request.traces and not caller.principal.role.allows(Role.ADMIN):
@@ -38,12 +42,16 @@ class Models(Group):
             await self._orchestration.learning.train(request.model_dump(), str(caller))
         )
 
+    @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
     async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """Use a version from now on, by default the newest, if it passes a test prediction."""
         served = await self._served(request)
         await served.promote(request.version)
         return await served.view()
 
+    @operation(
+        "ml.rollback", "POST /models/{model}/rollback", action="ml.promote", answer="MlModel"
+    )
     async def rollback(self, caller: Caller, request: requests.OfModel) -> JsonObject:
         """Use the version from before the last promotion."""
         served = await self._served(request)
@@ -52,15 +60,3 @@ class Models(Group):
 
     async def _served(self, request: requests.OfModel) -> Served:
         return (await self._orchestration.learning.engine()).model(request.model)
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, orchestrated=True)
-        shown = partial(row, answer="MlModel")
-        one, swap = "/models/{model}", "ml.promote"
-        return (
-            row("ml.list", "ml.read", "GET", "/models", self.all, answer="MlModelList"),
-            shown("ml.read", "ml.read", "GET", one, self.read, "OfModelVersion"),
-            row("ml.train", "ml.train", "POST", one + "/train", self.train, "TrainModel"),
-            shown(swap, swap, "POST", one + "/promote", self.promote, "OfModelVersion"),
-            shown("ml.rollback", swap, "POST", one + "/rollback", self.rollback, "OfModel"),
-        )

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -15,80 +14,39 @@ if TYPE_CHECKING:
 
 
 class Node(Group):
+    orchestrated = True
+
+    @operation("node.capacity", "GET /node/capacity", action="vm.read", answer="Capacity")
     async def capacity(self, caller: Caller, request: Nothing) -> JsonObject:
         """What this host has for machines, what they were promised, and its QEMU."""
         return await self._orchestration.capacity()
 
-    async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:
-        """What this host has used of its processors, memory, disks and network."""
-        return self._orchestration.usage.view(request.span)
-
+    @operation("node.cordon", "POST /node/cordon", answer="Capacity")
     async def cordon(self, caller: Caller, request: requests.Cordon) -> JsonObject:
         """Take no new machines. Those that are here go on, and can be started."""
         return await self._orchestration.cordon(request.reason, request.until)
 
+    @operation("node.uncordon", "POST /node/uncordon", action="node.cordon", answer="Capacity")
     async def uncordon(self, caller: Caller, request: Nothing) -> JsonObject:
         """Take new machines again."""
         return await self._orchestration.uncordon()
 
+    @operation("node.drain", "POST /node/drain")
     async def drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
         """Take no new machines, and move those that are here to other nodes: running ones while they run."""
         return self._started(await self._orchestration.drains.drain(request, str(caller)))
 
+    @operation("node.drain.plan", "POST /node/drain/plan", action="node.drain", answer="DrainPlan")
     async def plan_drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
         """Where each machine would go if this node were drained. Moves none."""
         return await self._orchestration.drains.plan(request)
 
+    @operation("node.undrain", "POST /node/undrain", action="node.drain")
     async def undrain(self, caller: Caller, request: Nothing) -> JsonObject:
         """Take new machines again, and have those back that left when this node was drained."""
         return self._started(await self._orchestration.drains.undrain(str(caller)))
 
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, orchestrated=True)
-        return (
-            row(
-                "node.capacity",
-                "vm.read",
-                "GET",
-                "/node/capacity",
-                self.capacity,
-                answer="Capacity",
-            ),
-            row(
-                "node.cordon",
-                "node.cordon",
-                "POST",
-                "/node/cordon",
-                self.cordon,
-                "Cordon",
-                "Capacity",
-            ),
-            row(
-                "node.uncordon",
-                "node.cordon",
-                "POST",
-                "/node/uncordon",
-                self.uncordon,
-                answer="Capacity",
-            ),
-            row("node.drain", "node.drain", "POST", "/node/drain", self.drain, "DrainNode"),
-            row(
-                "node.drain.plan",
-                "node.drain",
-                "POST",
-                "/node/drain/plan",
-                self.plan_drain,
-                "DrainNode",
-                "DrainPlan",
-            ),
-            row("node.undrain", "node.drain", "POST", "/node/undrain", self.undrain),
-            row(
-                "node.usage",
-                "vm.read",
-                "GET",
-                "/node/usage",
-                self.usage,
-                "ReadUsage",
-                "UsageHistory",
-            ),
-        )
+    @operation("node.usage", "GET /node/usage", action="vm.read", answer="UsageHistory")
+    async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:
+        """What this host has used of its processors, memory, disks and network."""
+        return self._orchestration.usage.view(request.span)

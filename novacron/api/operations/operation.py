@@ -1,10 +1,10 @@
-"""A row of the table of operations."""
+"""The ``@operation`` decorator, and the row of the table of operations that it declares."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from novacron.api.errors import NotHereError
 from novacron.component import JsonObject
@@ -13,13 +13,13 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron.api.component import Services
     from novacron.api.operations.caller import Caller
-    from novacron.api.services import Services
     from novacron.orchestration.component import Orchestration
     from novacron.orchestration.tasks import Task
 
 Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
-"""Takes who asks and the request's record, and answers with plain values or an error of the
+"""Takes the caller and the request's record, and answers with plain values or an error of the
 taxonomy. It knows no web framework: the caller is allowed, the request valid, a change on record."""
 
 REQUESTS = ("novacron.api.operations.requests", "novacron.orchestration.requests")
@@ -47,7 +47,7 @@ class Operation(Record):
     lasts: str = ""
     """The request's field that says how many seconds the call may take beyond what any may."""
     creates: bool = False
-    """Whether the answer is what was made."""
+    """Whether the answer is a new resource (201)."""
     forgiving: bool = False
     """Whether parameters that it does not know are ignored. Those of the first release are: programs may
     send some."""
@@ -56,7 +56,7 @@ class Operation(Record):
 
     @property
     def status(self) -> int:
-        """Of a success, in HTTP."""
+        """The HTTP status of a success."""
         if self.answer == "TaskStarted":
             return 202
         return 201 if self.creates else 200
@@ -79,14 +79,52 @@ class Operation(Record):
         return found
 
 
+_Method = TypeVar("_Method", bound=Callable[..., Awaitable[JsonObject]])
+
+
+def operation(
+    name: str, route: str, *, action: str = "", **fields: str | bool
+) -> Callable[[_Method], _Method]:
+    """Declare a method of a :class:`Group` as the handler of the operation *name*.
+
+    The annotation of its parameter ``request`` names the request's record, and its docstring is the
+    public description.
+
+    Args:
+      route: Method and path, such as ``POST /vms/{vm}/start``.
+      action: The rule that says who may call it; by default the rule called *name*.
+      fields: Further fields of :class:`Operation`, such as ``answer``.
+    """
+
+    def declare(handler: _Method) -> _Method:
+        method, path = route.split()
+        request = handler.__annotations__["request"].rpartition(".")[2]
+        vars(handler)["row"] = dict(
+            fields, name=name, action=action or name, method=method, path=path, request=request
+        )
+        return handler
+
+    return declare
+
+
 class Group:
-    """Handlers that belong together, and their rows."""
+    """The operations on one subject."""
+
+    forgiving = False
+    orchestrated = False
+    """Defaults for the fields of :class:`Operation` with these names."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
 
     def table(self) -> tuple[Operation, ...]:
-        return ()
+        """A row for each method under :func:`operation`, in their order."""
+        defaults = {"forgiving": self.forgiving, "orchestrated": self.orchestrated}
+        return tuple(
+            Operation(handler=getattr(self, name), **defaults | method.row)
+            for name, method in vars(type(self)).items()
+            if hasattr(method, "row")
+        )
 
     @property
     def _orchestration(self) -> Orchestration:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -14,45 +13,30 @@ if TYPE_CHECKING:
 
 
 class Placement(Group):
+    orchestrated = True
+
+    @operation("vm.create.plan", "POST /vms/plan", action="vm.create", answer="Placement")
     async def plan_creation(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Where a new machine would be made, and why there. Makes none."""
         return await self._orchestration.placing.plan_new(request, here=caller.here)
 
+    @operation("vm.place", "GET /vms/{vm}/place", action="vm.read", answer="Placement")
     async def plan(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Where a machine would run best, and why there. Moves nothing."""
         return await self._orchestration.placing.plan(request)
 
+    @operation("cluster.rebalance", "POST /cluster/rebalance")
     async def rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """Move machines that run, one after the other, until no node is fuller than it may be."""
         rebalancing = self._orchestration.rebalancing
         return self._started(await rebalancing.start(request, str(caller), caller.principal))
 
+    @operation(
+        "cluster.rebalance.plan",
+        "POST /cluster/rebalance/plan",
+        action="cluster.rebalance",
+        answer="RebalancePlan",
+    )
     async def plan_rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """The moves that would be made, with what each costs and gains. Moves nothing."""
         return await self._orchestration.rebalancing.plan(request, caller.principal)
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, orchestrated=True)
-        balance = "cluster.rebalance"
-        return (
-            row(
-                "vm.create.plan",
-                "vm.create",
-                "POST",
-                "/vms/plan",
-                self.plan_creation,
-                "CreateVm",
-                "Placement",
-            ),
-            row("vm.place", "vm.read", "GET", "/vms/{vm}/place", self.plan, "OfVm", "Placement"),
-            row(balance, balance, "POST", "/cluster/rebalance", self.rebalance, "Rebalance"),
-            row(
-                "cluster.rebalance.plan",
-                balance,
-                "POST",
-                "/cluster/rebalance/plan",
-                self.plan_rebalance,
-                "Rebalance",
-                "RebalancePlan",
-            ),
-        )

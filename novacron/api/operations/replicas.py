@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -15,33 +14,19 @@ if TYPE_CHECKING:
 
 
 class Replicas(Group):
+    orchestrated = True
+
+    @operation("replica.list", "GET /replicas", action="vm.read", answer="ReplicaList")
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
         """The replicas that this node holds of other nodes' machines."""
         return await self._orchestration.replicas.list()
 
+    @operation("replica.clone", "POST /replicas/{replica}/clone")
     async def clone(self, caller: Caller, request: requests.CloneReplica) -> JsonObject:
         """Make a new, stopped machine from a replica, which stays as it is."""
         return self._started(await self._orchestration.replicas.clone(request, str(caller)))
 
+    @operation("replica.delete", "DELETE /replicas/{replica}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfReplica) -> JsonObject:
         """Delete a replica. If its machine still wants one, the next round makes it anew."""
         return await self._orchestration.replicas.delete(request.replica)
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, orchestrated=True)
-        one = "/replicas/{replica}"
-        return (
-            row("replica.list", "vm.read", "GET", "/replicas", self.all, answer="ReplicaList"),
-            row(
-                "replica.clone", "replica.clone", "POST", f"{one}/clone", self.clone, "CloneReplica"
-            ),
-            row(
-                "replica.delete",
-                "replica.delete",
-                "DELETE",
-                one,
-                self.delete,
-                "OfReplica",
-                "Deleted",
-            ),
-        )

@@ -1,4 +1,4 @@
-"""What can be asked of a node itself: one record for each request.
+"""Request records of the operations on the node itself.
 
 A field that a route names in its path has the path's name. Annotations are objects, not strings:
 Pydantic would compile each.

@@ -1,11 +1,11 @@
-"""Operations about what the nodes of the cluster share."""
+"""Operations on the state that the nodes of the cluster share."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -15,11 +15,13 @@ if TYPE_CHECKING:
 
 
 class SharedState(Group):
+    @operation("cluster.read", "GET /cluster", answer="ClusterView")
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Who keeps the state that the nodes share, who leads, why it is so, and what a lost node would
         mean now."""
         return await self._state.describe()
 
+    @operation("cluster.recover", "POST /cluster/recover", answer="ClusterView")
     async def recover(self, caller: Caller, request: requests.RecoverCluster) -> JsonObject:
         """Go on with what this node has of the shared state, where most voters are lost for good. Refused
         while another voter runs, and without the word that the others stay off."""
@@ -36,24 +38,3 @@ class SharedState(Group):
                 remedy="`novacron components` says why",
             )
         return state
-
-    def table(self) -> tuple[Operation, ...]:
-        return (
-            Operation(
-                "cluster.read",
-                "cluster.read",
-                "GET",
-                "/cluster",
-                self.status,
-                answer="ClusterView",
-            ),
-            Operation(
-                "cluster.recover",
-                "cluster.recover",
-                "POST",
-                "/cluster/recover",
-                self.recover,
-                "RecoverCluster",
-                "ClusterView",
-            ),
-        )

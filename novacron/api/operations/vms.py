@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -15,187 +14,124 @@ if TYPE_CHECKING:
 
 
 class Vms(Group):
+    orchestrated = True
+
+    @operation("vm.list", "GET /vms", action="vm.read", answer="VmList")
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
         """Every machine of this node in short: without disks, network cards and snapshots."""
-        return {"vms": list(self._machines.list())}
+        return {"vms": list(self._orchestration.machines.list())}
 
+    @operation("vm.read", "GET /vms/{vm}", answer="Vm")
     async def view(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """One machine, whole: what it is doing, its disks, network cards and snapshots."""
-        answer: JsonObject = await self._machines.view(request.vm)
-        return answer
+        return await self._orchestration.machines.view(request.vm)
 
+    @operation("vm.create", "POST /vms")
     async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Make a machine and start it, on the node that is best for it unless one is named. Refused at once
         where a name, image, port, size or the host's memory will not do. The task's result has the machine."""
         placing = self._orchestration.placing
         return await placing.create(request, str(caller), caller.principal, here=caller.here)
 
+    @operation("vm.edit", "PATCH /vms/{vm}", answer="Vm")
     async def edit(self, caller: Caller, request: requests.EditVm) -> JsonObject:
         """Change a machine. Only what is given changes; `restart_needed` says whether some of it waits
         for the next start."""
-        answer: JsonObject = await self._machines.edit(request)
-        return answer
+        return await self._orchestration.machines.edit(request)
 
+    @operation("vm.delete", "DELETE /vms/{vm}")
     async def delete(self, caller: Caller, request: requests.DeleteVm) -> JsonObject:
         """Delete a machine with its disks and snapshots. One that runs is refused without `force`."""
-        return self._started(await self._machines.delete(request, str(caller)))
+        return self._started(await self._orchestration.machines.delete(request, str(caller)))
 
+    @operation("vm.start", "POST /vms/{vm}/start")
     async def start(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Start a machine."""
-        return self._started(await self._machines.start(request, str(caller)))
+        return self._started(await self._orchestration.machines.start(request, str(caller)))
 
+    @operation("vm.stop", "POST /vms/{vm}/stop")
     async def stop(self, caller: Caller, request: requests.StopVm) -> JsonObject:
         """Ask the guest to shut down; with `force`, end it at once."""
-        return self._started(await self._machines.stop(request, str(caller)))
+        return self._started(await self._orchestration.machines.stop(request, str(caller)))
 
+    @operation("vm.restart", "POST /vms/{vm}/restart")
     async def restart(self, caller: Caller, request: requests.RestartVm) -> JsonObject:
         """Shut the guest down and start it again; with `force`, without asking it."""
-        return self._started(await self._machines.restart(request, str(caller)))
+        return self._started(await self._orchestration.machines.restart(request, str(caller)))
 
+    @operation("vm.pause", "POST /vms/{vm}/pause", answer="Vm")
     async def pause(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Halt a machine's processors. Its memory stays."""
-        answer: JsonObject = await self._machines.pause(request)
-        return answer
+        return await self._orchestration.machines.pause(request)
 
+    @operation("vm.resume", "POST /vms/{vm}/resume", answer="Vm")
     async def resume(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Go on with a paused machine."""
-        answer: JsonObject = await self._machines.resume(request)
-        return answer
+        return await self._orchestration.machines.resume(request)
 
+    @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
     async def snapshot(self, caller: Caller, request: requests.TakeSnapshot) -> JsonObject:
         """Keep a machine as it is now, to return to."""
-        return self._started(await self._machines.snapshot(request, str(caller)))
+        return self._started(await self._orchestration.machines.snapshot(request, str(caller)))
 
+    @operation("vm.restore", "POST /vms/{vm}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreSnapshot) -> JsonObject:
         """Return a machine to a snapshot. What was written since is lost."""
-        return self._started(await self._machines.restore(request, str(caller)))
+        return self._started(await self._orchestration.machines.restore(request, str(caller)))
 
+    @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
     async def delete_snapshot(self, caller: Caller, request: requests.DeleteSnapshot) -> JsonObject:
         """Delete a snapshot. The machine stays as it is."""
-        return self._started(await self._machines.delete_snapshot(request, str(caller)))
+        return self._started(
+            await self._orchestration.machines.delete_snapshot(request, str(caller))
+        )
 
+    @operation("vm.clone", "POST /vms/{vm}/clone")
     async def clone(self, caller: Caller, request: requests.CloneVm) -> JsonObject:
         """Make another machine from one, or from a snapshot of it. The task's result has its `id` and `name`."""
-        return self._started(await self._machines.clone(request, str(caller)))
+        return self._started(await self._orchestration.machines.clone(request, str(caller)))
 
+    @operation("vm.migrate", "POST /vms/{vm}/migrate")
     async def migrate(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Move a machine to another node of the cluster. One that runs goes on running. The task's result
         has `seconds` and `downtime_seconds`."""
         return self._started(await self._orchestration.leaving.migrate(request, str(caller)))
 
+    @operation(
+        "vm.migrate.plan", "POST /vms/{vm}/migrate/plan", action="vm.migrate", answer="MovePlan"
+    )
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Whether a machine could move to another node, how much would be sent, and how long that would
         take. Moves nothing."""
         return await self._orchestration.leaving.foresee(request)
 
+    @operation("vm.disk.add", "POST /vms/{vm}/disks")
     async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:
         """Give a machine another, empty disk."""
-        return self._started(await self._machines.add_disk(request, str(caller)))
+        return self._started(await self._orchestration.machines.add_disk(request, str(caller)))
 
+    @operation("vm.disk.resize", "PATCH /vms/{vm}/disks/{disk}")
     async def resize_disk(self, caller: Caller, request: requests.ResizeDisk) -> JsonObject:
         """Make a disk larger."""
-        return self._started(await self._machines.resize_disk(request, str(caller)))
+        return self._started(await self._orchestration.machines.resize_disk(request, str(caller)))
 
+    @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
     async def remove_disk(self, caller: Caller, request: requests.RemoveDisk) -> JsonObject:
         """Take a disk away from a machine, and delete it."""
-        return self._started(await self._machines.remove_disk(request, str(caller)))
+        return self._started(await self._orchestration.machines.remove_disk(request, str(caller)))
 
+    @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")
     async def execute(self, caller: Caller, request: requests.Execute) -> JsonObject:
         """Run a command in the guest, by its guest agent, and answer with what it said."""
-        answer: JsonObject = await self._machines.execute(request)
-        return answer
+        return await self._orchestration.machines.execute(request)
 
+    @operation("vm.log", "GET /vms/{vm}/log", answer="ConsoleLog")
     async def log(self, caller: Caller, request: requests.ReadLog) -> JsonObject:
         """What the machine's serial console showed last."""
-        answer: JsonObject = await self._machines.log(request)
-        return answer
+        return await self._orchestration.machines.log(request)
 
+    @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read", answer="UsageHistory")
     async def usage(self, caller: Caller, request: requests.ReadVmUsage) -> JsonObject:
         """What a machine has used of processors, memory, disks and network while it ran on this node."""
-        machine = await self._machines.view(request.vm)
+        machine = await self._orchestration.machines.view(request.vm)
         return self._orchestration.usage.view(request.span, machine["id"])
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, orchestrated=True)
-        one, snapshots, disks = "/vms/{vm}", "/vms/{vm}/snapshots", "/vms/{vm}/disks"
-        return (
-            row("vm.list", "vm.read", "GET", "/vms", self.all, answer="VmList"),
-            row("vm.read", "vm.read", "GET", one, self.view, "OfVm", "Vm"),
-            row("vm.create", "vm.create", "POST", "/vms", self.create, "CreateVm"),
-            row("vm.edit", "vm.edit", "PATCH", one, self.edit, "EditVm", "Vm"),
-            row("vm.delete", "vm.delete", "DELETE", one, self.delete, "DeleteVm"),
-            row("vm.start", "vm.start", "POST", one + "/start", self.start, "OfVm"),
-            row("vm.stop", "vm.stop", "POST", one + "/stop", self.stop, "StopVm"),
-            row("vm.restart", "vm.restart", "POST", one + "/restart", self.restart, "RestartVm"),
-            row("vm.pause", "vm.pause", "POST", one + "/pause", self.pause, "OfVm", "Vm"),
-            row("vm.resume", "vm.resume", "POST", one + "/resume", self.resume, "OfVm", "Vm"),
-            row("vm.snapshot", "vm.snapshot", "POST", snapshots, self.snapshot, "TakeSnapshot"),
-            row(
-                "vm.restore",
-                "vm.restore",
-                "POST",
-                one + "/restore",
-                self.restore,
-                "RestoreSnapshot",
-            ),
-            row(
-                "vm.snapshot.delete",
-                "vm.snapshot.delete",
-                "DELETE",
-                snapshots + "/{snapshot}",
-                self.delete_snapshot,
-                "DeleteSnapshot",
-            ),
-            row("vm.clone", "vm.clone", "POST", one + "/clone", self.clone, "CloneVm"),
-            row("vm.migrate", "vm.migrate", "POST", one + "/migrate", self.migrate, "MigrateVm"),
-            row(
-                "vm.migrate.plan",
-                "vm.migrate",
-                "POST",
-                one + "/migrate/plan",
-                self.plan_migration,
-                "MigrateVm",
-                "MovePlan",
-            ),
-            row("vm.disk.add", "vm.disk.add", "POST", disks, self.add_disk, "AddDisk"),
-            row(
-                "vm.disk.resize",
-                "vm.disk.resize",
-                "PATCH",
-                disks + "/{disk}",
-                self.resize_disk,
-                "ResizeDisk",
-            ),
-            row(
-                "vm.disk.remove",
-                "vm.disk.remove",
-                "DELETE",
-                disks + "/{disk}",
-                self.remove_disk,
-                "RemoveDisk",
-            ),
-            row(
-                "vm.exec",
-                "vm.exec",
-                "POST",
-                one + "/exec",
-                self.execute,
-                "Execute",
-                "Executed",
-                lasts="timeout",
-            ),
-            row("vm.log", "vm.log", "GET", one + "/log", self.log, "ReadLog", "ConsoleLog"),
-            row(
-                "vm.usage",
-                "vm.read",
-                "GET",
-                one + "/usage",
-                self.usage,
-                "ReadVmUsage",
-                "UsageHistory",
-            ),
-        )
-
-    @property
-    def _machines(self) -> Any:
-        return self._orchestration.machines

@@ -1,4 +1,4 @@
-"""What is wrong with a request, in words that help whoever wrote it."""
+"""Pydantic's validation errors as sentences for the caller."""
 
 from __future__ import annotations
 

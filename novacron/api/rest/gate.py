@@ -1,4 +1,4 @@
-"""What every call passes on its way to a handler: who, whether, how often, how large, how long.
+"""The gate that every call passes: authentication, rate limit, role check, size limit, deadline, audit.
 
 In this order, because each step costs more than the one before: the caller is identified, counted,
 matched to a route and its rule, and only then is a byte of its body read.
@@ -36,7 +36,6 @@ from novacron.http.asgi import (
     Send,
     find_header,
     foreign_site,
-    respond_problem,
     wants_websocket,
 )
 from novacron.rates import Buckets, address_key
@@ -44,7 +43,7 @@ from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 
 if TYPE_CHECKING:
-    from novacron.api.services import Services
+    from novacron.api.component import Services
     from novacron.api.web.sessions import Sessions
     from novacron.api.websocket.streams import Streams
 
@@ -196,7 +195,7 @@ class Gate:
                 _denied.inc("resource")
                 await self._record_denial(call, action, ForbiddenError.code, "")
 
-    # --- Who ------------------------------------------------------------------------------------
+    # --- Authentication --------------------------------------------------------------------------
 
     async def _authenticate(self, call: Call) -> Principal:
         header = find_header(call.scope["headers"], b"authorization")
@@ -269,7 +268,7 @@ class Gate:
                 retry_after=wait,
             )
 
-    # --- Whether --------------------------------------------------------------------------------
+    # --- Routes ----------------------------------------------------------------------------------
 
     def _stream(self, call: Call, path: str) -> tuple[str, str, AsgiApp] | None:
         """As :meth:`_route`, for a call that opens a stream, or sends a file as its body."""
@@ -296,7 +295,7 @@ class Gate:
         answer = partial(self.router.answer, operation, in_path)
         return PREFIX + operation.path, operation.action, answer
 
-    # --- What is recorded -----------------------------------------------------------------------
+    # --- Audit log -------------------------------------------------------------------------------
 
     async def _change(self, call: Call, action: str, app: AsgiApp, receive: Receive) -> None:
         # Before, so that no change is without a record; with audit_on_failure: stop this raises
@@ -341,7 +340,7 @@ class Gate:
             details={"request": call.id, "method": call.method[:16], "status": call.status},
         )
 
-    # --- How large ------------------------------------------------------------------------------
+    # --- Size of the body ------------------------------------------------------------------------
 
     async def _read_body(self, call: Call, receive: Receive) -> bytes:
         """The whole body, refused while it is read once it is above the limit."""
@@ -384,7 +383,7 @@ class Gate:
             key="api.max_request_bytes",
         )
 
-    # --- When it fails --------------------------------------------------------------------------
+    # --- Failures --------------------------------------------------------------------------------
 
     def _late(self, call: Call) -> NovaCronError:
         why = f"a call may take {self.request_timeout:g} s"
@@ -398,19 +397,10 @@ class Gate:
             return
         if call.status is not None:
             return
-        problem = problem_of(error)
         send: Send = call.send
         if isinstance(error, BodyTooLargeError) or call.reading:
             send = lingering(call.send, receive)
-        await respond_problem(
-            send,
-            problem.status,
-            problem.title,
-            problem.detail,
-            headers=problem.headers,
-            instance=call.id,
-            **problem.members,
-        )
+        await problem_of(error).respond(send, call.id)
 
     async def _incident(self, call: Call, error: Exception) -> None:
         _incidents.inc()
@@ -423,15 +413,7 @@ class Gate:
             extra={"request": call.id},
         )
         if call.status is None:
-            problem = incident_of(call.id)
-            await respond_problem(
-                call.send,
-                problem.status,
-                problem.title,
-                problem.detail,
-                instance=call.id,
-                **problem.members,
-            )
+            await incident_of(call.id).respond(call.send, call.id)
 
 
 def _actor(call: Call) -> str:

@@ -15,7 +15,7 @@ from novacron.api.rest.router import PREFIX
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
-    from novacron.api.services import Services
+    from novacron.api.component import Services
 
 REFERENCE = "#/components/schemas/{model}"
 

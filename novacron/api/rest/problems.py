@@ -26,6 +26,7 @@ from novacron.errors import (
     TransientError,
     UnavailableError,
 )
+from novacron.http.asgi import Send, respond_problem
 from novacron.record import Record
 
 STATUS: tuple[tuple[type[NovaCronError], int], ...] = (
@@ -58,6 +59,17 @@ class Problem(Record):
     detail: str
     members: dict[str, Any]
     headers: list[tuple[bytes, bytes]]
+
+    async def respond(self, send: Send, request_id: str) -> None:
+        await respond_problem(
+            send,
+            self.status,
+            self.title,
+            self.detail,
+            headers=self.headers,
+            instance=request_id,
+            **self.members,
+        )
 
 
 def status_of(error: NovaCronError) -> int:

@@ -13,15 +13,15 @@ from novacron.api.operations.operation import Handler, matched, named_node, open
 from novacron.api.rest.problems import problem_of, status_of
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.http.asgi import Receive, Scope, Send, respond, respond_problem
+from novacron.http.asgi import Receive, Scope, Send, respond
 from novacron.http.stopping import Stopping
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from novacron.api.component import Services
     from novacron.api.operations import requests
-    from novacron.api.services import Services
 
 PREFIX = "/api/v1"
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
@@ -87,7 +87,7 @@ class Router:
     ) -> None:
         """Do what a call asks for, and answer it. Raises what is a fault of ours."""
         # Here: it imports records, which no boot needs.
-        from novacron.api.rest.reading import read
+        from novacron.api.rest.validation import read
 
         state = scope["state"]
         try:
@@ -101,16 +101,7 @@ class Router:
         except NovaCronError as exc:
             if status_of(exc) == 500:
                 raise
-            problem = problem_of(exc)
-            await respond_problem(
-                send,
-                problem.status,
-                problem.title,
-                problem.detail,
-                headers=problem.headers,
-                instance=state["request_id"],
-                **problem.members,
-            )
+            await problem_of(exc).respond(send, state["request_id"])
             return
         text = _JSON.encode(content)
         await respond(send, operation.status, text.encode(), b"application/json")

@@ -37,8 +37,8 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron.api.component import Services
     from novacron.api.operations.caller import Caller
-    from novacron.api.services import Services
     from novacron.orchestration import requests
 
 STOPPED = "the node stops; open the stream again once it is back"
@@ -207,7 +207,7 @@ class Streams(Group):
     ) -> None:
         """Answer a call that the gate has let through. Raises what the call is refused with, and what
         broke an open stream."""
-        from novacron.api.rest.reading import read_query
+        from novacron.api.rest.validation import read_query
 
         uploaded = scope["method"] == "PUT"
         if not uploaded and (fault := fault_of(scope)):

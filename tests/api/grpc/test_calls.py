@@ -26,8 +26,8 @@ from tests.api.calling import records
 from tests.api.grpc.client import DIRECT, PROTO, Client, connected, failure, grpc, waited
 from tests.api.routes import OPERATIONS
 from tests.api.stand_ins import TASK_ID
-from tests.api.test_answering import pair  # noqa: F401
 from tests.api.test_component import base_url, serving
+from tests.api.test_forwarded import pair  # noqa: F401
 from tests.api.test_operations import BODIES
 from tests.api.test_streams import MIB, until
 from tests.http.test_http2 import Peer, opened, request

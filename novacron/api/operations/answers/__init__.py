@@ -1,4 +1,4 @@
-"""What operations answer, for the OpenAPI document and the reference. Handlers answer with plain
+"""Answer records, for the OpenAPI document and the reference. Handlers answer with plain
 values; tests hold those against these records. Nothing here is imported to answer a call.
 
 Annotations are objects, not strings: Pydantic would compile each.

@@ -1,4 +1,4 @@
-"""What a node finds wrong with itself, and whom it tells."""
+"""Answer records about alerts, their rules and their receivers."""
 
 from typing import Literal
 

@@ -1,4 +1,4 @@
-"""What all answers have in common."""
+"""The base class of all answer records."""
 
 from typing import Annotated, Any
 

@@ -1,4 +1,4 @@
-"""What operations on all nodes answer."""
+"""Answer records of the operations on all nodes."""
 
 from typing import Literal
 

@@ -1,4 +1,4 @@
-"""What is answered about links. Rates are bytes a second on the wire."""
+"""Answer records about links. Rates are bytes a second on the wire."""
 
 from typing import Literal
 

@@ -1,4 +1,4 @@
-"""What operations on machines, images and tasks answer."""
+"""Answer records of the operations on machines, images and tasks."""
 
 from typing import Any, Literal
 

@@ -1,4 +1,4 @@
-"""What operations on the node itself answer."""
+"""Answer records of the operations on the node itself."""
 
 from typing import Any, Literal
 

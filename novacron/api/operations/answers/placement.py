@@ -1,4 +1,4 @@
-"""Where machines run, and why there."""
+"""Answer records about where machines run, and why there."""
 
 from typing import Literal
 

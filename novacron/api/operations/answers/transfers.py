@@ -1,4 +1,4 @@
-"""What operations on transfers answer."""
+"""Answer records of the operations on transfers."""
 
 from typing import Literal
 

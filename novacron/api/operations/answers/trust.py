@@ -1,4 +1,4 @@
-"""What operations on tokens, certificates and audit logs answer."""
+"""Answer records of the operations on tokens, certificates and audit logs."""
 
 from typing import Literal
 

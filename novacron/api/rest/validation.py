@@ -1,4 +1,4 @@
-"""What a call brings, as the record of its request; or every fault of it at once, in words."""
+"""Validates path, query and body of a call into its request record, and lists all faults at once."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.api.answering import Answering
+from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.orchestration.hosts.forwarding import CALL
@@ -46,7 +46,7 @@ async def pair(new_data_directory: Any) -> AsyncIterator[Pair]:
             node = await stack.enter_async_context(running(new_data_directory()))
             orchestration = node.orchestration = OrchestrationStandIn(board.node(name))
             services = node.api()._services
-            Answering(
+            ForwardedCalls(
                 Router(services).operations,
                 Streams(services),
                 node.security.audit,

@@ -1,4 +1,4 @@
-"""Calls that other nodes pass on: each is judged, done and put on record as if its caller had come here."""
+"""Calls that other nodes forward: each is authorised, run and audited as if its caller had come here."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _LONGEST: Final = 200
 """Characters of what a node says of a caller."""
 
 
-class Answering:
+class ForwardedCalls:
     """Args:
     operations: Those with ``orchestrated`` are answered, and no others.
     """
@@ -65,12 +65,12 @@ class Answering:
             operation, caller, request = _read(self._operations, node, body)
             work = partial(operation.handler, caller, request)
             target = _target(operation, request)
-            return {"answer": await self._judged(operation.action, caller, target, work)}
+            return {"answer": await self._audited(operation.action, caller, target, work)}
 
-        return await _told(answer)
+        return await _or_problem(answer)
 
     async def _open(self, node: str, body: JsonObject) -> JsonObject:
-        """The name of a service, to be opened once. Whoever may not is told now."""
+        """The name of a service, to be opened once. A caller who may not is refused now."""
 
         async def answer() -> JsonObject:
             row, caller, request = _read(self._stream_rows, node, body)
@@ -82,7 +82,7 @@ class Answering:
                 self._peers.stop_streams(self._unopened.pop(0))
             return {"answer": {"service": service}}
 
-        return await _told(answer)
+        return await _or_problem(answer)
 
     async def _serve(
         self,
@@ -99,14 +99,14 @@ class Answering:
         work = partial(self._streams.run, row, caller, request, remote)
         problem: JsonObject | None = None
         try:
-            await self._judged(row.action, caller, _target(row, request), work)
+            await self._audited(row.action, caller, _target(row, request), work)
         except Exception as exc:
             problem = _problem(cause_of(exc))
         await remote.finish(problem)
 
     # --- Whether, and what is recorded -----------------------------------------------------------
 
-    async def _judged(
+    async def _audited(
         self, action: str, caller: Caller, target: str, work: Callable[[], Awaitable[Any]]
     ) -> Any:
         """What *work* returns, where *caller* may do *action*. A change is on record before it is made."""
@@ -184,7 +184,7 @@ def _read(rows: dict[str, Any], node: str, body: JsonObject) -> tuple[Any, Calle
     return row, Caller(principal, via=node), request
 
 
-async def _told(answer: Callable[[], Awaitable[JsonObject]]) -> JsonObject:
+async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> JsonObject:
     try:
         return await answer()
     except Exception as exc:

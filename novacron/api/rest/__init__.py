@@ -1,0 +1,1 @@
+"""The operations as REST. A call passes ``probes``, ``gate``, ``router`` and ``validation``."""
