@@ -5,7 +5,10 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections.abc import Callable
 from io import TextIOWrapper
+
+from novacron import exits
 
 
 def open_missing() -> None:
@@ -49,14 +52,23 @@ class _Diagnostics(TextIOWrapper):
             return
 
 
-def is_lost_output(error: OSError) -> bool:
-    """Whether *error* says that what was printed could not be written. It names no file then."""
-    return error.filename is None and error.errno in (
-        errno.ENOSPC,
-        errno.EDQUOT,
-        errno.EFBIG,
-        errno.EIO,
-    )
+def printing(command: Callable[[], int], prefix: str = "") -> int:
+    """The exit status of *command*; a failure, said behind *prefix*, if its output cannot be written."""
+    try:
+        status = command()
+        sys.stdout.flush()
+    except BrokenPipeError:
+        give_up_output()  # `… | head`: the reader has seen enough.
+        return exits.OK
+    except OSError as error:
+        # A failed write to a stream names no file.
+        lost = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+        if error.filename is not None or not lost:
+            raise
+        give_up_output()
+        sys.stderr.write(f"{prefix}cannot write to standard output: {error.strerror}\n")
+        return exits.FAILED
+    return status
 
 
 def give_up_output() -> None:

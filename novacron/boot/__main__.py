@@ -17,8 +17,8 @@ import sys  # noqa: E402
 
 from novacron.standard_streams import (  # noqa: E402
     give_up_output,
-    is_lost_output,
     open_missing,
+    printing,
     tolerate_lost_errors,
 )
 
@@ -27,7 +27,6 @@ open_missing()
 # It would look through every installed package for plugins of its own, which there are none of: 18 ms.
 os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")
 
-from novacron import exits  # noqa: E402
 from novacron.boot.process_start import process_start  # noqa: E402
 
 START = process_start()
@@ -57,19 +56,7 @@ def main(arguments: list[str] | None = None) -> int:
         return status
     from novacron.node.inspect import analyze, check, show_plan
 
-    try:
-        status = (analyze if args.analyze else show_plan if args.plan else check)(args)
-        sys.stdout.flush()
-    except BrokenPipeError:
-        give_up_output()  # Whoever read the output has seen enough.
-        return exits.OK
-    except OSError as error:
-        if not is_lost_output(error):
-            raise
-        give_up_output()
-        sys.stderr.write(f"cannot write to standard output: {error.strerror}\n")
-        return exits.FAILED
-    return status
+    return printing(lambda: (analyze if args.analyze else show_plan if args.plan else check)(args))
 
 
 if __name__ == "__main__":

@@ -42,6 +42,7 @@ _MEANING = {
     "last-known-good.json": "There is nothing for --last-known-good until this boot is READY",
 }
 """What the loss of each file means to an operator."""
+_MAKE_ROOM = "free some space in the data directory, or make it writable"
 ENDINGS = (STOPPED, ROLLED_BACK)
 
 
@@ -52,17 +53,13 @@ class StateWriteError(BootError, TransientError):
 
 
 @contextmanager
-def writing(what: str) -> Iterator[None]:
+def writing(what: str, *, remedy: str) -> Iterator[None]:
     """Turn an OSError into a StateWriteError that says *what* failed."""
     try:
         yield
     except OSError as exc:
-        raise StateWriteError(
-            what,
-            why=exc.strerror or str(exc),
-            remedy="free some space in the data directory, or make it writable",
-            key="system.data_dir",
-        ) from exc
+        why = exc.strerror or str(exc)
+        raise StateWriteError(what, why=why, remedy=remedy, key="system.data_dir") from exc
 
 
 class BootState:
@@ -110,7 +107,9 @@ class BootState:
         """
         pending = [step for step in self.journal.pending if step.until_stop or name in ENDINGS]
         digest, configuration = self._described
-        with writing(f"checkpoint {name} cannot be written to {self._checkpoint_path}"):
+        with writing(
+            f"checkpoint {name} cannot be written to {self._checkpoint_path}", remedy=_MAKE_ROOM
+        ):
             write_sealed(
                 self._checkpoint_path,
                 {
@@ -140,7 +139,8 @@ class BootState:
                 return
             body = {"boot_id": self._boot_id, "digest": digest, "configuration": configuration}
             with writing(
-                f"the last known good configuration cannot be written to {self._known_good_path}"
+                f"the last known good configuration cannot be written to {self._known_good_path}",
+                remedy=_MAKE_ROOM,
             ):
                 write_sealed(self._known_good_path, body)
             self._known_good = body

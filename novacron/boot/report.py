@@ -134,8 +134,8 @@ class Report:
         Raises:
           ReportError: *value* is not a boot report this code understands.
         """
-        version = value.get("version") if isinstance(value, dict) else None
-        if isinstance(version, int) and version != VERSION:
+        version = isinstance(value, dict) and value.get("version")
+        if type(version) is int and version != VERSION:
             raise ReportError(
                 "cannot read the boot report",
                 why=f"it has version {version}, this code reads version {VERSION}",

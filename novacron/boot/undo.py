@@ -46,7 +46,8 @@ class JournalledUndoLog:
 
     async def _write(self, change: Callable[[], T]) -> T:
         async with self._state.lock:
-            with writing("the undo journal cannot be written"):
+            remedy = "free some space in the data directory, or make it writable"
+            with writing("the undo journal cannot be written", remedy=remedy):
                 return await trio.to_thread.run_sync(change)
 
 

@@ -1,5 +1,8 @@
 """The operator's command. Parses, calls, prints; no logic.
 
+To add a command, name its module in :data:`COMMANDS`; ``pool.py`` is a short example. ``actions`` builds
+its parser, ``client`` calls an operation of :mod:`novacron.api.operations`, ``tables`` prints the answer.
+
 Only the module of the command that was asked for is imported: ``novacron version`` must not pay
 for what ``novacron audit`` needs.
 """
@@ -14,18 +17,13 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from novacron import exits
-from novacron.standard_streams import (
-    give_up_output,
-    is_lost_output,
-    open_missing,
-    tolerate_lost_errors,
-)
+from novacron.standard_streams import open_missing, printing, tolerate_lost_errors
 
 if TYPE_CHECKING:
     import argparse
 
 COMMANDS = {
-    "boot": "boot",
+    "boot": "process",
     "stop": "process",
     "reload": "process",
     "logs": "logs",
@@ -67,8 +65,8 @@ COMMANDS = {
     "support": "support",
     "ml": "ml",
     "help": "help",
+    "proto": "help",
     "completion": "completion",
-    "proto": "proto",
 }
 """Command to the module of this package whose ``register(subparsers)`` adds it."""
 
@@ -88,10 +86,10 @@ DEFAULT_ACTIONS = {
 """Command to the action that is meant when none is named."""
 
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
-"""What other programs call the actions of virtual machines and images."""
+"""Names that other programs have for the actions of virtual machines and images."""
 
 _BEFORE_COMMANDS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
-"""How the options begin that say which configuration; they may stand before the command as well."""
+"""Prefixes of the options that choose a configuration; they may stand before the command as well."""
 
 EXIT_INTERRUPTED = 130
 """128 + SIGINT, as shells say it."""
@@ -124,9 +122,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = [*(one for one in arguments[1:] if not one.startswith("-")), "--help"]
     if arguments[:1] == ["boot"]:
         # Not parsed here: the node's own options are the node's business.
-        from novacron.cli.boot import replace_process
-
-        return replace_process([*leading, *arguments[1:]])
+        return become_node([*leading, *arguments[1:]])
 
     from novacron.cli.parser import build_parser
     from novacron.errors import ConfigError, InvalidError, NovaCronError
@@ -143,29 +139,17 @@ def main(argv: Sequence[str] | None = None) -> int:
     except SystemExit as exit:  # argparse has printed its message already.
         return exit.code if isinstance(exit.code, int) else exits.USAGE
     try:
-        status = _run(args, leading)
-        sys.stdout.flush()
+        return printing(lambda: _run(args, leading), "novacron: ")
     except NovaCronError as error:
         from novacron.cli.failure import print_error
 
         print_error(error)
         invalid = isinstance(error, ConfigError) and isinstance(error, InvalidError)
         return exits.CONFIG if invalid else exits.FAILED
-    except BrokenPipeError:
-        # `novacron config show | head`: the reader has seen enough.
-        give_up_output()
-        return 0
-    except OSError as error:
-        if not is_lost_output(error):
-            raise
-        give_up_output()
-        print(f"novacron: cannot write to standard output: {error.strerror}", file=sys.stderr)
-        return exits.FAILED
     except KeyboardInterrupt:
         if sys.stderr.isatty():
             print(file=sys.stderr)  # Behind the terminal's ^C.
         return EXIT_INTERRUPTED
-    return status
 
 
 def _run(args: argparse.Namespace, leading: Sequence[str]) -> int:
@@ -183,3 +167,8 @@ def _run(args: argparse.Namespace, leading: Sequence[str]) -> int:
         check_local(args)
     status: int = args.run(args)
     return status
+
+
+def become_node(options: Sequence[str]) -> int:
+    """Replace this process by the node's, so that signals and the service manager reach it."""
+    os.execv(sys.executable, [sys.executable, "-m", "novacron.boot", *options])

@@ -1,4 +1,4 @@
-"""Actions of commands that ask the running node."""
+"""Builds the parsers of commands and of their actions."""
 
 from __future__ import annotations
 
@@ -15,36 +15,35 @@ Examples = Sequence[tuple[str, str]]
 
 
 def add_group(
-    subparsers: Subparsers, name: str, help: str, description: str, examples: Examples
+    subparsers: Subparsers,
+    name: str,
+    help: str,
+    description: str,
+    examples: Examples,
+    files: Mapping[str, str] | None = None,
 ) -> Subparsers:
     """A command that has actions; returns where they are added."""
-    parser = subparsers.add_parser(
-        name,
-        help=help,
-        description=description,
-        formatter_class=Formatter,
-        epilog=manual(examples=examples),
-    )
-    actions: Subparsers = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    return actions
+    parser = add_node_action(subparsers, name, None, help, description, examples, files=files)
+    return parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
 
 def add_node_action(
     actions: Subparsers,
     name: str,
-    run: Run,
+    run: Run | None,
     help: str,
     description: str,
     examples: Examples,
     exit_codes: Mapping[str, str] | None = None,
+    files: Mapping[str, str] | None = None,
 ) -> argparse.ArgumentParser:
-    """One action; :func:`add_shared_options` ends it."""
+    """A command or action that calls *run*. :func:`add_shared_options` adds the choice of a node."""
     parser = actions.add_parser(
         name,
         help=help,
         description=description,
         formatter_class=Formatter,
-        epilog=manual(examples=examples, exit_codes=exit_codes),
+        epilog=manual(examples=examples, files=files, exit_codes=exit_codes),
     )
     parser.set_defaults(run=run)
     return parser
@@ -75,7 +74,7 @@ def add_asking_options(parser: argparse.ArgumentParser, *, passed_on: bool = Tru
 
 
 def add_task_options(parser: argparse.ArgumentParser) -> None:
-    """For what the node does as a task."""
+    """Options of a command that starts a task."""
     parser.add_argument(
         "--no-wait", action="store_true", help="print the task's id and leave the rest to the node"
     )

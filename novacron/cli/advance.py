@@ -1,10 +1,10 @@
-"""How far one piece of work is: a bar on a terminal, else a line now and then, or nothing."""
+"""The progress of one piece of work: a bar on a terminal, else a line now and then, or nothing."""
 
 from __future__ import annotations
 
+import os
 import sys
 import time
-from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from novacron.cli.progress import LINE_INTERVAL
@@ -26,8 +26,6 @@ class Advance:
     """
 
     def __init__(self, *, silent: bool = False, lines: bool = True) -> None:
-        import os
-
         self._bar: Progress | None = None
         self._task: TaskID | None = None
         self._last = time.monotonic()
@@ -69,12 +67,7 @@ class Advance:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.close()
 
 

@@ -18,7 +18,7 @@ from novacron.cli.client import client_for
 from novacron.cli.following import FAILED, Task, Work
 from novacron.cli.progress import size, span
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, cell, pairs, table
+from novacron.cli.tables import as_json, cell, pairs, print_answer, table
 from novacron.cli.times import clock, coming
 
 
@@ -50,7 +50,7 @@ def register(subparsers: Subparsers) -> None:
     cordon = add_node_action(
         actions,
         "cordon",
-        change_cordon,
+        cordon_node,
         "keep new virtual machines away",
         "Keep new virtual machines away, also over a restart of the node. Those that are there run on.",
         [
@@ -70,7 +70,7 @@ def register(subparsers: Subparsers) -> None:
     uncordon = add_node_action(
         actions,
         "uncordon",
-        change_cordon,
+        uncordon_node,
         "let new virtual machines come again",
         "Let new virtual machines come again.",
         [("novacron node uncordon", "after the work")],
@@ -141,17 +141,13 @@ def _name(args: argparse.Namespace) -> str:
 
 def remove_node(args: argparse.Namespace) -> int:
     answer = client_for(args).delete(f"cluster/nodes/{part(args.node)}")
-    if args.json:
-        print(as_json(answer))
-    elif not args.quiet:
-        name, id = cell(answer["name"]), cell(answer["node_id"])
-        lost = ", ".join(map(cell, answer["vms"]))
-        print(f"{name} is forgotten" + (f", with its virtual machines {lost}" if lost else ""))
-        print(
-            "Its certificate is still valid. On the node that has the authority's key: "
-            f"novacron certificate revoke {id}"
-        )
-    return 0
+    lost = f", with its virtual machines {cell(answer['vms'])}" if answer["vms"] else ""
+    text = (
+        f"{cell(answer['name'])} is forgotten{lost}\n"
+        "Its certificate is still valid. On the node that has the authority's key: "
+        f"novacron certificate revoke {cell(answer['node_id'])}"
+    )
+    return print_answer(args, answer, text)
 
 
 def drain_node(args: argparse.Namespace) -> int:
@@ -203,26 +199,19 @@ def undrain_node(args: argparse.Namespace) -> int:
         return work.carry_out([lambda client: client.post(_at(args, "node/undrain"), None)], said)
 
 
-def change_cordon(args: argparse.Namespace) -> int:
-    body: dict[str, Any] | None = None
-    if args.action == "cordon":
-        body = {"reason": args.reason}
-        if args.until is not None:
-            body["until"] = args.until
-    answer = client_for(args).post(_at(args, f"node/{args.action}"), body)
-    if args.json:
-        print(as_json(answer))
-    elif not args.quiet:
-        ending = f"`novacron node uncordon{' ' + cell(args.node) if args.node else ''}`"
-        ends = f"{ending} ends that"
-        if args.action == "cordon" and args.until is not None:
-            ends = f"that ends at {clock(args.until)}, or with {ending}"
-        print(
-            f"no new virtual machines come to {_name(args)}; {ends}"
-            if args.action == "cordon"
-            else f"virtual machines may come to {_name(args)}"
-        )
-    return 0
+def cordon_node(args: argparse.Namespace) -> int:
+    body = {"reason": args.reason} | ({"until": args.until} if args.until else {})
+    answer = client_for(args).post(_at(args, "node/cordon"), body)
+    undo = f"`novacron node uncordon{' ' + cell(args.node) if args.node else ''}`"
+    ends = (
+        f"that ends at {clock(args.until)}, or with {undo}" if args.until else f"{undo} ends that"
+    )
+    return print_answer(args, answer, f"no new virtual machines come to {_name(args)}; {ends}")
+
+
+def uncordon_node(args: argparse.Namespace) -> int:
+    answer = client_for(args).post(_at(args, "node/uncordon"), None)
+    return print_answer(args, answer, f"virtual machines may come to {_name(args)}")
 
 
 def show_capacity(args: argparse.Namespace) -> int:

@@ -1,15 +1,17 @@
-"""Asks the running node over its REST interface."""
+"""The REST client of the command line: finds the node, its token and its authority, and calls it."""
 
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
+from novacron import address as addresses
+from novacron.address import dialable, is_loopback, join_address
 from novacron.cli.context_file import LOCAL, Context, Contexts, chosen
-from novacron.cli.pid_file import runs
 from novacron.data_directory import DataDirectory
 from novacron.errors import (
     ApiError,
@@ -27,7 +29,6 @@ if TYPE_CHECKING:
     import http.client
     import ssl
 
-    from novacron.config import LoadedConfiguration
 
 DEADLINE = 10.0
 """Seconds for one answer; a full health check takes up to five."""
@@ -39,6 +40,7 @@ CHANGE_DEADLINE = 35.0
 UPLOAD_DEADLINE = 300.0
 """Seconds for one step of an upload; the last is the node's, which writes all to its disk."""
 
+_NO_TOKEN = "it does not hold a token"
 _EXPIRED = 10
 """X509_V_ERR_CERT_HAS_EXPIRED."""
 MAX_ANSWER = 16 * 1024 * 1024
@@ -81,10 +83,6 @@ class NodeLacksError(ApiError, NotFoundError):
     code = "cli.not_found"
 
 
-_THIS_MACHINE: Final = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}
-"""Where a node that listens on all addresses is asked, by the address it gives."""
-
-
 def add_node_options(parser: argparse.ArgumentParser) -> None:
     """Give *parser* the options that say which node to ask and as whom, and how to print."""
     group = add_address_options(parser)
@@ -92,7 +90,7 @@ def add_node_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGroup:
-    """Those that say which node to ask and as whom."""
+    """Add the options that say which node to ask and as whom."""
     group = parser.add_argument_group("node")
     group.add_argument(
         "--context", metavar="CONTEXT", help="the cluster to ask, as `novacron context` lists it"
@@ -124,7 +122,7 @@ class NodeClient:
         self.ca_file = ca_file
         self.tls = tls
         self.node = ""
-        """The one that answers, where that is not the one that is asked."""
+        """The node that calls are forwarded to; empty for the node at the address."""
         self._token = token
 
     def get(self, path: str, doing: str | None = None, *, deadline: float | None = None) -> Any:
@@ -133,27 +131,27 @@ class NodeClient:
         Raises:
           ApiError: not reachable, not allowed, refused, or not understood.
         """
-        refused = _refused(f"answer {path}" if doing is None else doing)
-        return self._call("GET", path, None, refused, DEADLINE if deadline is None else deadline)
+        doing = f"answer {path}" if doing is None else doing
+        return self._call("GET", path, None, doing, DEADLINE if deadline is None else deadline)
 
     def post(
         self, path: str, content: Any, doing: str = "", *, deadline: float = CHANGE_DEADLINE
     ) -> Any:
         """The JSON answer to ``POST /api/v1/<path>`` with *content* as its body, None for none.
 
-        *doing* completes "the node refused to", for whoever reads the error. Without it the error
+        *doing* completes "the node refused to", in the error. Without it the error
         begins with what the node says, where that names what was asked for.
 
         Raises:
           ApiError: as :meth:`get`. The node may have done it, if it was lost while it answered.
         """
         body = b"" if content is None else json.dumps(content).encode()
-        return self._call("POST", path, body, _refused(doing), deadline)
+        return self._call("POST", path, body, doing, deadline)
 
     def patch(self, path: str, content: Any, doing: str = "") -> Any:
         """The JSON answer to ``PATCH /api/v1/<path>``; all else as for :meth:`post`."""
         body = json.dumps(content).encode()
-        return self._call("PATCH", path, body, _refused(doing), CHANGE_DEADLINE)
+        return self._call("PATCH", path, body, doing, CHANGE_DEADLINE)
 
     def put(self, path: str, blocks: Iterable[bytes], length: int) -> Any:
         """The JSON answer to ``PUT /api/v1/<path>`` with *blocks* as its body, *length* bytes in all;
@@ -166,10 +164,10 @@ class NodeClient:
         Raises:
           ApiError: as :meth:`post`.
         """
-        return self._call("DELETE", path, b"", _refused(doing), CHANGE_DEADLINE)
+        return self._call("DELETE", path, b"", doing, CHANGE_DEADLINE)
 
     def target(self, path: str) -> str:
-        """What is asked for, for *path* below the interface."""
+        """The request target for *path*."""
         if not self.node or path.startswith("nodes/"):
             return f"/api/v1/{path}"
         from urllib.parse import quote
@@ -177,7 +175,7 @@ class NodeClient:
         return f"/api/v1/nodes/{quote(self.node, safe='')}/{path}"
 
     def headers(self) -> dict[str, str]:
-        """What every request carries."""
+        """The headers of every request."""
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
     def _call(
@@ -185,7 +183,7 @@ class NodeClient:
         method: str,
         path: str,
         content: bytes | Iterable[bytes] | None,
-        refused: str,
+        doing: str,
         deadline: float,
         length: int | None = None,
     ) -> Any:
@@ -199,6 +197,7 @@ class NodeClient:
                 remedy="check that --address names a NovaCron node's REST interface",
             ) from exc
         if status >= 400:
+            refused = doing and f"the node refused to {doing}"
             raise self.refusal(refused, status, answer if isinstance(answer, dict) else {})
         return answer
 
@@ -329,28 +328,20 @@ class NodeClient:
         return context
 
 
-def _refused(doing: str) -> str:
-    return f"the node refused to {doing}" if doing else ""
-
-
 def split_address(address: str) -> tuple[str, int]:
     """Host and port of ``host:port`` or ``[v6]:port``.
 
     Raises:
       NodeRefusedError: it is neither.
     """
-    host, colon, port = address.rpartition(":")
-    if not colon or not host or not port.isdecimal() or int(port) > 65535:
+    try:
+        return addresses.split_address(address)
+    except ValueError:
         raise NodeRefusedError(
             f"cannot use the address {address}",
             why="it is not HOST:PORT",
             remedy="write it like 127.0.0.1:7400 or [::1]:7400",
-        )
-    return host.removeprefix("[").removesuffix("]"), int(port)
-
-
-def is_loopback(host: str) -> bool:
-    return host in ("localhost", "::1") or host.startswith("127.")
+        ) from None
 
 
 def client_for(args: argparse.Namespace) -> NodeClient:
@@ -393,22 +384,13 @@ def _local_client(args: argparse.Namespace) -> NodeClient:
     scheme, separator, rest = given.partition("://") if given else ("", "", "")
     address = (rest.rstrip("/") if separator else given) or running_address(data)
     host, port = split_address(address)
-    tls = scheme == "https" if separator else _expects_tls(loaded, host)
-    if not given and host in _THIS_MACHINE:
-        # Reached there by luck, and in no certificate: loopback is, always.
-        address = f"{_THIS_MACHINE[host]}:{port}"
-    ca_file = Path(args.ca_file) if args.ca_file else _authority(loaded, data)
+    expected = {"on": True, "off": False, "auto": not is_loopback(host)}[loaded.settings.api.tls]
+    tls = scheme == "https" if separator else expected
+    if not given:
+        # No certificate names a wildcard address; all name loopback.
+        address = join_address(dialable(host), port)
+    ca_file = Path(args.ca_file or loaded.settings.security.ca_certificate or data.pki / "ca.pem")
     return NodeClient(address, read_token(args.token_file, data), ca_file, tls=tls)
-
-
-def _expects_tls(loaded: LoadedConfiguration, host: str) -> bool:
-    setting = loaded.settings.api.tls
-    return setting == "on" or (setting == "auto" and not is_loopback(host))
-
-
-def _authority(loaded: LoadedConfiguration, data: DataDirectory) -> Path:
-    outside = loaded.settings.security.ca_certificate
-    return Path(outside) if outside else data.pki / "ca.pem"
 
 
 def running_address(data: DataDirectory) -> str:
@@ -441,13 +423,37 @@ def running_address(data: DataDirectory) -> str:
             why=f"{path} does not tell its address",
             remedy="wait until the node is READY, or use --address",
         ) from exc
-    if not runs(pid, path):
+    if not _runs(pid, path):
         raise NodeNotRunningError(
             "no node is running",
             why=f"{path} was left behind by process {pid}, which is gone",
             remedy="start one with `novacron boot`; its log says why the last one ended",
         )
     return str(address)
+
+
+def _runs(pid: int, path: Path) -> bool:
+    """Whether process *pid* is there and may be the one that wrote *path*. Its number goes to others
+    once it is gone: somebody who waits for that, and listens where the node did, must not be shown
+    the administrator's token."""
+    writer = _owner(path)
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        if writer == os.geteuid():
+            return False  # A process of our own would let us.
+    # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root's are
+    # those that the kernel protects; what root wants it has.
+    return _owner(Path(f"/proc/{pid}")) in (writer, 0, None)
+
+
+def _owner(path: Path) -> int | None:
+    try:
+        return os.stat(path).st_uid
+    except OSError:
+        return None
 
 
 def read_token(file: str | None, data: DataDirectory) -> str | None:
@@ -462,24 +468,17 @@ def read_token(file: str | None, data: DataDirectory) -> str | None:
 def _token_in(path: Path, *, named: bool) -> str | None:
     try:
         token = decode(path.read_bytes()).strip()
+        why = "it is empty" if named and not token else "" if token.isascii() else _NO_TOKEN
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
         if not named:
             return None
+        why = exc.strerror or "it cannot be read"
+    except (OSError, UnicodeDecodeError):
+        why = _NO_TOKEN
+    if why:
         raise NodeDeniedError(
             f"cannot read the token file {path}",
-            why=exc.strerror or "it cannot be read",
-            remedy="name a file that holds an API token with --token-file",
-        ) from exc
-    except (OSError, UnicodeDecodeError) as exc:
-        raise NodeDeniedError(
-            f"cannot read the token file {path}",
-            why="it does not hold a token",
-            remedy="name a file that holds an API token with --token-file",
-        ) from exc
-    if not token.isascii() or (named and not token):
-        raise NodeDeniedError(
-            f"cannot read the token file {path}",
-            why="it does not hold a token" if token else "it is empty",
+            why=why,
             remedy="name a file that holds an API token with --token-file",
         )
     if not token.isprintable() or " " in token:

@@ -6,7 +6,7 @@ import argparse
 import json
 import sys
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.tables import as_json, table
 from novacron.config import LoadedConfiguration
 from novacron.config.options import add_configuration_options, load_from
@@ -19,29 +19,22 @@ _FILES = {
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add ``config`` and its commands."""
-    parser = subparsers.add_parser(
+    actions = add_group(
+        subparsers,
         "config",
-        help="explain, check and print configurations",
-        description="Explain, check and print configurations. None of these starts or asks a node.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron config check -c node.yaml", "is this file right? All mistakes at once"),
-                ("novacron config explain network.seeds", "value, source, meaning, variable"),
-                ("novacron config show --changed -c node.yaml", "what differs from the defaults"),
-            ],
-            files=_FILES,
-        ),
+        "explain, check and print configurations",
+        "Explain, check and print configurations. None of these starts or asks a node.",
+        [
+            ("novacron config check -c node.yaml", "is this file right? All mistakes at once"),
+            ("novacron config explain network.seeds", "value, source, meaning, variable"),
+            ("novacron config show --changed -c node.yaml", "what differs from the defaults"),
+        ],
+        files=_FILES,
     )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
     def action(name: str, help: str, description: str, example: str) -> argparse.ArgumentParser:
-        return actions.add_parser(
-            name,
-            help=help,
-            description=description,
-            formatter_class=Formatter,
-            epilog=manual(examples=[(example, help)], files=_FILES),
+        return add_node_action(
+            actions, name, None, help, description, [(example, help)], files=_FILES
         )
 
     explained = action(

@@ -1,23 +1,38 @@
-"""``novacron help``: the manual of a command, as its ``--help`` prints it."""
+"""``novacron help`` and ``novacron proto``: the descriptions of the command line and of gRPC."""
 
 from __future__ import annotations
 
-from novacron.cli.manual import Formatter, manual
+import argparse
+from pathlib import Path
+
+from novacron.cli.actions import add_node_action
 from novacron.cli.stored import Subparsers
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``help`` to the list of commands; :func:`novacron.cli.main` makes ``--help`` of it."""
-    parser = subparsers.add_parser(
+    """Add both. :func:`novacron.cli.main` turns ``help`` into ``--help`` before anything is parsed."""
+    parser = add_node_action(
+        subparsers,
         "help",
-        help="the manual of a command",
-        description="Show the manual of a command: the same as its --help.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron help", "what commands there are"),
-                ("novacron help vm create", "how one of them is used"),
-            ]
-        ),
+        None,
+        "the manual of a command",
+        "Show the manual of a command: the same as its --help.",
+        [
+            ("novacron help", "what commands there are"),
+            ("novacron help vm create", "how one of them is used"),
+        ],
     )
     parser.add_argument("words", nargs="*", metavar="COMMAND", help="the command, and its action")
+    add_node_action(
+        subparsers,
+        "proto",
+        print_file,
+        "print the .proto file that clients of gRPC are made from",
+        "Print the .proto file of this release's gRPC interface. No node need run.",
+        [("novacron proto > novacron.proto", "for protoc")],
+    )
+
+
+def print_file(args: argparse.Namespace) -> int:
+    print((Path(__file__).parents[1] / "api/grpc/novacron.proto").read_text("utf-8"), end="")
+    return 0

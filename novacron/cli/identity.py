@@ -4,28 +4,25 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_group
 from novacron.cli.stored import StoredNode, Subparsers, add_action
 from novacron.cli.tables import as_json
 
 
 def register(subparsers: Subparsers) -> None:
     """Add ``identity`` and its action."""
-    parser = subparsers.add_parser(
+    actions = add_group(
+        subparsers,
         "identity",
-        help="make a copied node a node of its own",
-        description="A node is its id, which lies in its data directory. A copy of that directory, or of\n"
+        "make a copied node a node of its own",
+        "A node is its id, which lies in its data directory. A copy of that directory, or of\n"
         "the machine, is the same node: two that run at once are both left alone by the others.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[("novacron identity new", "on the copy, while it is stopped")],
-            files={
-                "DATA_DIR/identity.json": "the node's id",
-                "DATA_DIR/quarantine/": "what was the original's alone",
-            },
-        ),
+        [("novacron identity new", "on the copy, while it is stopped")],
+        files={
+            "DATA_DIR/identity.json": "the node's id",
+            "DATA_DIR/quarantine/": "what was the original's alone",
+        },
     )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     new = add_action(
         actions,
         "new",

@@ -6,13 +6,12 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.actions import add_node_action
-from novacron.cli.client import add_node_options, client_for
+from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.client import client_for
 from novacron.cli.progress import SHORT_ID, between, size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, table
 from novacron.cli.times import clock, latest
-from novacron.config.options import add_configuration_options
 
 
 def register(subparsers: Subparsers) -> None:
@@ -29,8 +28,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron links --json", "with the last samples and their bands"),
         ],
     )
-    add_node_options(parser)
-    add_configuration_options(parser)
+    add_asking_options(parser, passed_on=False)
 
 
 def show(args: argparse.Namespace) -> int:

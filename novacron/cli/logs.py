@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_node_action
 from novacron.cli.stored import Subparsers
 from novacron.cli.times import clock, instant, moment
 from novacron.config.options import add_configuration_options, find_data_directory
@@ -45,22 +45,19 @@ class LogDeniedError(ApiError, DeniedError):
 
 def register(subparsers: Subparsers) -> None:
     """Add ``logs``."""
-    parser = subparsers.add_parser(
+    parser = add_node_action(
+        subparsers,
         "logs",
-        help="what the node on this host logged",
-        description="Show the newest lines of the node's log, with local times. It reads the node's\n"
+        show_logs,
+        "what the node on this host logged",
+        "Show the newest lines of the node's log, with local times. It reads the node's\n"
         "files, rotated ones too, so it works while the node is down.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron logs --follow", "the newest lines, and new ones as they come"),
-                ("novacron logs --since 1h --level warning", "what went wrong in the last hour"),
-                ("novacron logs --component network -n 20", "the last 20 lines of one component"),
-            ],
-            files={
-                "DATA_DIR/log/novacron.log": "the log, a JSON object a line; .1, .2 … are older"
-            },
-        ),
+        [
+            ("novacron logs --follow", "the newest lines, and new ones as they come"),
+            ("novacron logs --since 1h --level warning", "what went wrong in the last hour"),
+            ("novacron logs --component network -n 20", "the last 20 lines of one component"),
+        ],
+        files={"DATA_DIR/log/novacron.log": "the log, a JSON object a line; .1, .2 … are older"},
     )
     parser.add_argument(
         "-f",
@@ -89,7 +86,6 @@ def register(subparsers: Subparsers) -> None:
     )
     parser.add_argument("--json", action="store_true", help="print the lines as they are stored")
     add_configuration_options(parser)
-    parser.set_defaults(run=show_logs)
 
 
 def _count(text: str) -> int:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import argparse
 import shutil
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
+
+from novacron.config.errors import nearest
 
 EXIT_CODES = {
     "0": "done",
@@ -76,7 +78,7 @@ class Parser(argparse.ArgumentParser):
         options = [one.partition("=")[0] for one in unknown if one.startswith("-")]
         known = [name for name in self._option_string_actions if name.startswith("--")]
         if options:
-            near = nearest(options[0], known)
+            near = nearest(options[0].lower(), known)
             self._refuse(
                 f"`{self.prog}` has no option {', '.join(options)}",
                 f"did you mean {near}? See `{self.prog} --help`"
@@ -91,7 +93,7 @@ class Parser(argparse.ArgumentParser):
         if action.choices is None or value in action.choices:
             return
         names = [str(choice) for choice in action.choices]
-        near = nearest(str(value), names)
+        near = nearest(str(value).lower(), names)
         if isinstance(action, argparse._SubParsersAction):
             text = f"there is no command `{self.prog} {value}`"
             if near:
@@ -103,15 +105,8 @@ class Parser(argparse.ArgumentParser):
         raise argparse.ArgumentError(action, f"{text}; did you mean {near}?" if near else text)
 
 
-def nearest(typed: str, known: Iterable[str]) -> str | None:
-    """What of *known* was probably meant by *typed*."""
-    from difflib import get_close_matches
-
-    return next(iter(get_close_matches(typed.lower(), list(known), 1, 0.6)), None)
-
-
 def printable(text: str) -> str:
-    """*text* without what would steer the terminal."""
+    """*text* without characters that would steer the terminal: another machine may have sent it."""
     return "".join(one if one.isprintable() or one == "\n" else "\ufffd" for one in text)
 
 

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import argparse
 import platform
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
-from novacron.cli.client import NodeNotRunningError, add_node_options, client_for
-from novacron.cli.manual import Formatter, manual
+from novacron import __version__
+from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.client import NodeNotRunningError, client_for
 from novacron.cli.progress import seconds
 from novacron.cli.tables import as_json, cell, pairs, table
 from novacron.cli.times import ago, clock
-from novacron.config.options import add_configuration_options
 
 _FILES = {
     "DATA_DIR/run/node.json": "where the running node serves",
@@ -88,25 +89,9 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     )
 
 
-def _add(
-    subparsers: argparse._SubParsersAction[argparse.ArgumentParser],
-    name: str,
-    run: Callable[[argparse.Namespace], int],
-    help: str,
-    description: str,
-    examples: Sequence[tuple[str, str]],
-    exit_codes: Mapping[str, str] | None = None,
-) -> argparse.ArgumentParser:
-    parser = subparsers.add_parser(
-        name,
-        help=help,
-        description=description,
-        formatter_class=Formatter,
-        epilog=manual(examples=examples, files=_FILES, exit_codes=exit_codes),
-    )
-    add_node_options(parser)
-    add_configuration_options(parser)
-    parser.set_defaults(run=run)
+def _add(*declaration: Any) -> argparse.ArgumentParser:
+    parser = partial(add_node_action, files=_FILES)(*declaration)
+    add_asking_options(parser, passed_on=False)
     return parser
 
 
@@ -194,9 +179,8 @@ def peers(args: argparse.Namespace) -> int:
 
 
 def version(args: argparse.Namespace) -> int:
-    from novacron.cli.parser import version as own_version
 
-    found: dict[str, Any] = {"command": own_version(), "python": platform.python_version()}
+    found: dict[str, Any] = {"command": __version__, "python": platform.python_version()}
     try:
         answer = client_for(args).get("version")
     except NodeNotRunningError:

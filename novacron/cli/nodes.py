@@ -6,13 +6,12 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from novacron.cli.client import NodeLacksError, NodeUnreachableError, add_node_options, client_for
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.client import NodeLacksError, NodeUnreachableError, client_for
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
 from novacron.cli.times import clock, latest
-from novacron.config.options import add_configuration_options
 
 Node = Mapping[str, Any]
 
@@ -22,24 +21,21 @@ _LEAST = ("address", "id", "version", "mode")
 
 def register(subparsers: Subparsers) -> None:
     """Add ``nodes``."""
-    parser = subparsers.add_parser(
+    parser = add_node_action(
+        subparsers,
         "nodes",
-        help="the nodes of the cluster",
-        description="Show every node of the cluster that this one knows, this one first: its state, how many of\n"
+        show_nodes,
+        "the nodes of the cluster",
+        "Show every node of the cluster that this one knows, this one first: its state, how many of\n"
         "the others have a session with it, its machines (running and all), and what memory is free for\n"
         "more. A node that does not answer is unknown, not dead: below the table stands who sees it.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron nodes", "a table, one line a node"),
-                ("novacron nodes --watch", "kept up to date, until Ctrl-C"),
-                ("novacron nodes --json", "with whole ids, labels and processors"),
-            ]
-        ),
+        [
+            ("novacron nodes", "a table, one line a node"),
+            ("novacron nodes --watch", "kept up to date, until Ctrl-C"),
+            ("novacron nodes --json", "with whole ids, labels and processors"),
+        ],
     )
-    add_node_options(parser)
-    add_configuration_options(parser)
-    parser.set_defaults(run=show_nodes)
+    add_asking_options(parser, passed_on=False)
 
 
 def show_nodes(args: argparse.Namespace) -> int:

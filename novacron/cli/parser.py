@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any
 
+from novacron import __version__
 from novacron.cli import COMMANDS
 from novacron.cli.manual import Formatter, Parser, manual
 from novacron.config.options import add_configuration_options
@@ -47,7 +48,7 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     parser.add_argument(
         "--version",
         action="version",
-        version=f"novacron {version()}",
+        version=f"novacron {__version__}",
         help="print the version of this command and exit",
     )
     wanted = arguments[0] if arguments else ""
@@ -82,7 +83,7 @@ def _add_watch(parser: argparse.ArgumentParser) -> None:
 def _show(args: argparse.Namespace) -> int:
     if not args.watch:
         return int(args.show(args))
-    from novacron.cli.redrawing import watch
+    from novacron.cli.watch import watch
 
     return watch(args)
 
@@ -117,11 +118,4 @@ def add_leading(args: argparse.Namespace, leading: Sequence[str]) -> None:
 
 
 def version() -> str:
-    """The version of the installed package."""
-    from importlib.metadata import PackageNotFoundError
-    from importlib.metadata import version as installed
-
-    try:
-        return installed("novacron")
-    except PackageNotFoundError:
-        return "unknown (not installed)"
+    return __version__

@@ -8,7 +8,7 @@ from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.client import client_for
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, table
+from novacron.cli.tables import print_answer, table
 
 
 def register(subparsers: Subparsers) -> None:
@@ -34,9 +34,6 @@ def register(subparsers: Subparsers) -> None:
 
 def list_pools(args: argparse.Namespace) -> int:
     answer = client_for(args).get("pools")
-    if args.json:
-        print(as_json(answer))
-        return 0
     rows = [
         [
             pool["name"],
@@ -47,5 +44,4 @@ def list_pools(args: argparse.Namespace) -> int:
         ]
         for pool in answer["pools"]
     ]
-    print(table(("name", "size", "free", "shared", "path"), rows))
-    return 0
+    return print_answer(args, answer, table(("name", "size", "free", "shared", "path"), rows))

@@ -1,4 +1,4 @@
-"""``novacron stop`` and ``novacron reload``: signals to the node's process on this host."""
+"""``novacron boot``, ``stop`` and ``reload``: the node's process on this host."""
 
 from __future__ import annotations
 
@@ -9,20 +9,22 @@ import select
 import signal
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from novacron.cli import become_node
+from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeNotRunningError
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import Formatter
 from novacron.cli.stored import Subparsers, duration
-from novacron.cli.tables import as_json
+from novacron.cli.tables import as_json, print_answer
 from novacron.component import JsonObject
 from novacron.config.options import add_configuration_options, find_data_directory
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError, ConflictError, DeniedError, TransientError
+from novacron.exits import FAILED
 from novacron.node.process_state import read_process_state
-
-FAILED = 1
 
 _QUIET = 2.0
 """Seconds a stop may take before it is said what is waited for."""
@@ -52,10 +54,25 @@ class NotReloadedError(ApiError, ConflictError):
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``stop`` and ``reload``."""
-    stopping = _add(
+    """Add the three. ``boot`` is only listed: :func:`novacron.cli.main` starts it without parsing."""
+    booting = subparsers.add_parser(
+        "boot",
+        help="start a node in this process",
+        description="Start a node. The same as `python -m novacron.boot`, and takes the same "
+        "options: see `novacron boot --help`.",
+        formatter_class=Formatter,
+        add_help=False,
+    )
+    booting.set_defaults(run=lambda args: become_node(args.options))
+    booting.add_argument("options", nargs=argparse.REMAINDER, metavar="OPTION", help="of the node")
+    add = partial(
+        add_node_action,
         subparsers,
+        files={"DATA_DIR/lock": "held by the node; it names the process"},
+    )
+    stopping = add(
         "stop",
+        stop,
         "stop the node on this host",
         "Stop the node of the data directory in order, and wait until it is gone. It first finishes what\n"
         "is under way (boot.stop). A node that systemd runs stays stopped until `systemctl start`.",
@@ -74,10 +91,9 @@ def register(subparsers: Subparsers) -> None:
     stopping.add_argument(
         "--force", action="store_true", help="do not let it finish what is under way"
     )
-    stopping.set_defaults(run=stop)
-    reloading = _add(
-        subparsers,
+    reloading = add(
         "reload",
+        reload,
         "have the node on this host read its configuration again",
         "Have the node of the data directory read its configuration files again, and tell what it did.\n"
         "Keys that are marked reloadable are applied; others need a restart.",
@@ -87,31 +103,9 @@ def register(subparsers: Subparsers) -> None:
         ],
         {"1": "a changed key needs a restart, or the configuration was not applied"},
     )
-    reloading.set_defaults(run=reload)
-
-
-def _add(
-    subparsers: Subparsers,
-    name: str,
-    help: str,
-    description: str,
-    examples: list[tuple[str, str]],
-    exit_codes: dict[str, str],
-) -> argparse.ArgumentParser:
-    parser = subparsers.add_parser(
-        name,
-        help=help,
-        description=description,
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=examples,
-            files={"DATA_DIR/lock": "held by the node; it names the process"},
-            exit_codes=exit_codes,
-        ),
-    )
-    parser.add_argument("--json", action="store_true", help="print one JSON document")
-    add_configuration_options(parser)
-    return parser
+    for parser in (stopping, reloading):
+        parser.add_argument("--json", action="store_true", help="print one JSON document")
+        add_configuration_options(parser)
 
 
 class NodeProcess:
@@ -123,8 +117,8 @@ class NodeProcess:
         self._boot_id = boot_id
         self._descriptor = descriptor
 
-    def told(self) -> JsonObject:
-        """What it says of the signals it was sent."""
+    def state(self) -> JsonObject:
+        """Its ``run/process.json``."""
         return read_process_state(self._data, self._boot_id)
 
     def send(self, number: signal.Signals) -> None:
@@ -209,14 +203,15 @@ def stop(args: argparse.Namespace) -> int:
     data = DataDirectory(find_data_directory(args, os.environ))
     node = running_process(data)
     if node is None:
-        _say(args, {"stopped": False, "pid": None}, f"No node is running on {data.root}.")
-        return 0
+        return print_answer(
+            args, {"stopped": False, "pid": None}, f"No node is running on {data.root}."
+        )
     # A second signal forces the stop, which nobody asks for by asking twice.
-    if not node.told().get("stopping"):
+    if not node.state().get("stopping"):
         node.send(signal.SIGTERM)
     began = time.monotonic()
     if args.force:
-        while not node.told().get("stopping") and not node.is_gone(_PAUSE):
+        while not node.state().get("stopping") and not node.is_gone(_PAUSE):
             if time.monotonic() - began > _QUIET:
                 break  # One that boots says nothing yet; two signals at once would be one.
         node.send(signal.SIGTERM)
@@ -235,8 +230,9 @@ def stop(args: argparse.Namespace) -> int:
                     remedy="`novacron stop` waits on, `novacron stop --force` makes it give that up",
                     key="boot.stop.drain",
                 )
-    _say(args, {"stopped": True, "pid": node.pid}, f"The node on {data.root} has stopped.")
-    return 0
+    return print_answer(
+        args, {"stopped": True, "pid": node.pid}, f"The node on {data.root} has stopped."
+    )
 
 
 def reload(args: argparse.Namespace) -> int:
@@ -249,10 +245,10 @@ def reload(args: argparse.Namespace) -> int:
             remedy="start one with `novacron boot`, or name its data directory with --data-dir",
             key="system.data_dir",
         )
-    before = node.told().get("reloads", 0)
+    before = node.state().get("reloads", 0)
     node.send(signal.SIGHUP)
     deadline = time.monotonic() + _RELOAD_DEADLINE
-    while (told := node.told()).get("reloads", 0) == before:
+    while (state := node.state()).get("reloads", 0) == before:
         if node.is_gone(_PAUSE) or time.monotonic() > deadline:
             raise NotReloadedError(
                 "the node was told to reload, and has not said how it went",
@@ -261,7 +257,7 @@ def reload(args: argparse.Namespace) -> int:
                 else f"it is silent for {_RELOAD_DEADLINE:g} s",
                 remedy="see its log: novacron logs",
             )
-    outcome = told["reload"]
+    outcome = state["reload"]
     if args.json:
         print(as_json(outcome))
     elif outcome["problem"]:
@@ -285,7 +281,3 @@ def _tell(outcome: JsonObject) -> None:
         print(f"Did not take it: {', '.join(failed)}; `novacron logs` says why.")
     if not applied and not refused:
         print("Nothing has changed.")
-
-
-def _say(args: argparse.Namespace, document: JsonObject, sentence: str) -> None:
-    print(as_json(document) if args.json else sentence)

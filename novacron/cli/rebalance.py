@@ -6,41 +6,36 @@ import argparse
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from novacron.cli.actions import add_task_options
-from novacron.cli.client import add_node_options, client_for
+from novacron.cli.actions import add_asking_options, add_node_action, add_task_options
+from novacron.cli.client import client_for
 from novacron.cli.following import Task, Work
-from novacron.cli.manual import Formatter, manual
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
-from novacron.config.options import add_configuration_options
 
 
 def register(subparsers: Subparsers) -> None:
     """Add ``rebalance``."""
-    parser = subparsers.add_parser(
+    parser = add_node_action(
+        subparsers,
         "rebalance",
-        help="move virtual machines so that no node is too full",
-        description="Move virtual machines that run, one after the other, from nodes that are fuller than\n"
+        rebalance,
+        "move virtual machines so that no node is too full",
+        "Move virtual machines that run, one after the other, from nodes that are fuller than\n"
         "orchestration.fill_to says to others, and those apart that are to be. They go on running. First\n"
         "comes the move that gains most, and none is made that gains less than 5 %.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron rebalance --dry-run", "what each move would cost and gain"),
-                ("novacron rebalance", "make them"),
-                ("novacron rebalance --even", "after a new node has come: spread all machines"),
-            ]
-        ),
+        [
+            ("novacron rebalance --dry-run", "what each move would cost and gain"),
+            ("novacron rebalance", "make them"),
+            ("novacron rebalance --even", "after a new node has come: spread all machines"),
+        ],
     )
     parser.add_argument(
         "--even", action="store_true", help="spread machines evenly, also where no node is too full"
     )
     parser.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
     add_task_options(parser)
-    add_node_options(parser)
-    add_configuration_options(parser)
-    parser.set_defaults(run=rebalance)
+    add_asking_options(parser, passed_on=False)
 
 
 def rebalance(args: argparse.Namespace) -> int:

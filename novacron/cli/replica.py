@@ -16,7 +16,7 @@ from novacron.cli.client import client_for
 from novacron.cli.following import Task, Work
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, cell, table
+from novacron.cli.tables import cell, print_answer, table
 from novacron.cli.times import ago, clock
 from novacron.cli.vm.arguments import name
 
@@ -71,11 +71,8 @@ def list_replicas(args: argparse.Namespace) -> int:
         [one["name"], one["id"][:8], one["source"], ago(one["copied_at"]), size(one["used_bytes"])]
         for one in answer["replicas"]
     ]
-    if args.json:
-        print(as_json(answer))
-    else:
-        print(table(("vm", "id", "from", "copied", "used"), rows) if rows else "no replicas")
-    return 0
+    text = table(("vm", "id", "from", "copied", "used"), rows) if rows else "no replicas"
+    return print_answer(args, answer, text)
 
 
 def clone_replica(args: argparse.Namespace) -> int:
@@ -90,8 +87,5 @@ def clone_replica(args: argparse.Namespace) -> int:
 
 def delete_replica(args: argparse.Namespace) -> int:
     answer = client_for(args).delete(f"replicas/{part(args.replica)}")
-    if args.json:
-        print(as_json(answer))
-    elif not args.quiet:
-        print(f"the replica of {cell(args.replica)} is deleted")
-    return 0
+    text = f"the replica of {cell(args.replica)} is deleted"
+    return print_answer(args, answer, text)

@@ -52,7 +52,7 @@ class Stream:
         self._connection = connection
         self._what = what
 
-    async def send(self, data: bytes) -> None:
+    async def send(self, data: bytes | str) -> None:
         """Raises StreamBrokenError."""
         from trio_websocket import ConnectionClosed
 
@@ -62,13 +62,8 @@ class Stream:
             raise self._broken(exc.reason) from exc
 
     async def tell(self, **content: Any) -> None:
-        """Raises StreamBrokenError."""
-        from trio_websocket import ConnectionClosed
-
-        try:
-            await self._connection.send_message(json.dumps(content))
-        except ConnectionClosed as exc:
-            raise self._broken(exc.reason) from exc
+        """Send a JSON object. Raises StreamBrokenError."""
+        await self.send(json.dumps(content))
 
     async def receive(self) -> bytes | dict[str, Any] | None:
         """Data, an object, or None at the end.
@@ -137,7 +132,7 @@ def _refusal(problem: dict[str, Any], what: str) -> ApiError:
 
 @asynccontextmanager
 async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator[Stream]:
-    """The stream at ``/api/v1/<path>``; *what* it is, for whoever reads an error.
+    """The stream at ``/api/v1/<path>``; *what* it is, for error messages.
 
     Raises:
       ApiError: the node cannot be reached, refuses it, or does not know such streams.

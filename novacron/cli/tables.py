@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import shutil
 import sys
@@ -162,3 +163,12 @@ def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
 
 def as_json(value: Any) -> str:
     return json.dumps(value, indent=2, ensure_ascii=False, default=str)
+
+
+def print_answer(args: argparse.Namespace, answer: Any, text: str) -> int:
+    """Print *answer* with ``--json``, nothing with ``--quiet``, else *text*. Returns the exit status."""
+    if args.json:
+        print(as_json(answer))
+    elif not getattr(args, "quiet", False):
+        print(text)
+    return 0

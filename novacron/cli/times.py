@@ -6,6 +6,8 @@ import argparse
 import time
 from datetime import datetime, timedelta, timezone
 
+from novacron.text import seconds
+
 _MINUTE, _HOUR, _DAY = 60, 3600, 86400
 
 
@@ -31,15 +33,13 @@ def ago(at: float, now: float | None = None) -> str:
 
 
 def latest(at: float) -> str:
-    """When something was so that is not known to be so now."""
+    """:func:`ago` for the last time something was seen, which is never "now"."""
     return ago(at).replace("now", "a moment ago")
 
 
 def coming(text: str) -> float:
     """Seconds since the epoch of a time that is still to come: ``18:00``, ``2026-12-24 18:00``, or ``2h`` for
     so long from now; for argparse."""
-    from novacron.text import seconds
-
     now = time.time()
     later = seconds(text.strip())
     found = now + later if later is not None else moment(text)
@@ -66,8 +66,6 @@ def instant(text: object) -> float | None:
 def moment(text: str, zone: timezone | None = None) -> float:
     """Seconds since the epoch of what was typed: ``2026-12-21 08:12``, ``08:12`` or ``yesterday``, in
     *zone* or else in this machine's, or ``90s`` and ``2h`` for so long ago; for argparse."""
-    from novacron.text import seconds
-
     typed = text.strip().lower().removesuffix(" ago")
     before = seconds(typed)
     if before is not None:

@@ -1,4 +1,4 @@
-"""A file of this machine on its way to a node."""
+"""Uploads a local file to a node, with a progress bar."""
 
 from __future__ import annotations
 

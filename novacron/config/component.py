@@ -242,20 +242,41 @@ def _is_private(path: Path) -> bool:
 
 
 def _directory_error(path: Path, exc: OSError) -> ConfigError:
-    kind: type[ConfigError] = DataDirectoryUnavailableError
-    why, remedy = exc.strerror or str(exc), "check the disk, or set another directory"
+    what = f"cannot make the directory {path}"
+    key = "system.data_dir"
     if exc.errno in (errno.EACCES, errno.EPERM):
-        kind, why = DataDirectoryDeniedError, "permission is denied to the user this runs as"
-        remedy = "make it for that user, as root (install -d -m 700 -o USER), or set another one"
-    elif exc.errno == errno.EROFS:
-        kind, why = DataDirectoryDeniedError, "the file system is read-only"
-        remedy = "mount it writable, or set another directory"
-    elif exc.errno in (errno.ENOSPC, errno.EDQUOT):
-        kind, remedy = DataDirectoryFullError, "free some space, or set another directory"
-        why = "the disk is full" if exc.errno == errno.ENOSPC else "the quota is used up"
-    elif exc.errno in (errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP):
-        kind = DataDirectoryInvalidError
-        remedy = "move away what is in its place, or set a path that can be a directory"
-        if exc.errno in (errno.EEXIST, errno.ENOTDIR):
-            why = "a part of the path is not a directory"
-    return kind(f"cannot make the directory {path}", why=why, remedy=remedy, key="system.data_dir")
+        return DataDirectoryDeniedError(
+            what,
+            why="permission is denied to the user this runs as",
+            remedy="make it for that user, as root (install -d -m 700 -o USER), or set another one",
+            key=key,
+        )
+    if exc.errno == errno.EROFS:
+        return DataDirectoryDeniedError(
+            what,
+            why="the file system is read-only",
+            remedy="mount it writable, or set another directory",
+            key=key,
+        )
+    if exc.errno in (errno.ENOSPC, errno.EDQUOT):
+        return DataDirectoryFullError(
+            what,
+            why="the disk is full" if exc.errno == errno.ENOSPC else "the quota is used up",
+            remedy="free some space, or set another directory",
+            key=key,
+        )
+    if exc.errno in (errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP):
+        return DataDirectoryInvalidError(
+            what,
+            why="a part of the path is not a directory"
+            if exc.errno in (errno.EEXIST, errno.ENOTDIR)
+            else exc.strerror or "the path cannot be used",
+            remedy="move away what is in its place, or set a path that can be a directory",
+            key=key,
+        )
+    return DataDirectoryUnavailableError(
+        what,
+        why=exc.strerror or str(exc),
+        remedy="check the disk, or set another directory",
+        key=key,
+    )

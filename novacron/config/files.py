@@ -12,18 +12,6 @@ from novacron.config.errors import ConfigUnreadableError, Problem
 from novacron.config.provenance import Source
 from novacron.text import decode
 
-_UNREADABLE: dict[type[OSError], tuple[str, str]] = {
-    FileNotFoundError: (
-        "it does not exist",
-        "correct the path given with --config or NOVACRON_CONFIG",
-    ),
-    IsADirectoryError: ("it is a directory", "name a YAML or JSON file in it"),
-    PermissionError: (
-        "permission is denied to the user this runs as",
-        "make it and the directories above it readable for that user",
-    ),
-}
-
 
 def read_bytes(path: Path) -> bytes:
     """The content of *path*, if it is of a plausible size.
@@ -34,12 +22,29 @@ def read_bytes(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
-    except OSError as exc:
-        why, remedy = _UNREADABLE.get(
-            type(exc), (exc.strerror or str(exc), "make the file readable")
-        )
+    except FileNotFoundError as exc:
         raise ConfigUnreadableError(
-            f"cannot read the configuration file {path}", why=why, remedy=remedy
+            f"cannot read the configuration file {path}",
+            why="it does not exist",
+            remedy="correct the path given with --config or NOVACRON_CONFIG",
+        ) from exc
+    except IsADirectoryError as exc:
+        raise ConfigUnreadableError(
+            f"cannot read the configuration file {path}",
+            why="it is a directory",
+            remedy="name a YAML or JSON file in it",
+        ) from exc
+    except PermissionError as exc:
+        raise ConfigUnreadableError(
+            f"cannot read the configuration file {path}",
+            why="permission is denied to the user this runs as",
+            remedy="make it and the directories above it readable for that user",
+        ) from exc
+    except OSError as exc:
+        raise ConfigUnreadableError(
+            f"cannot read the configuration file {path}",
+            why=exc.strerror or str(exc),
+            remedy="make the file readable",
         ) from exc
     if len(data) > MAX_FILE_BYTES:
         raise ConfigUnreadableError(

@@ -74,7 +74,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/rotation.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/events.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/logs.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/redrawing.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
 }
 
 

@@ -110,7 +110,7 @@ def test_json_is_the_answer_of_the_node(run: Run, node: DataDirectory, rest: Ans
 def test_watching_tells_of_each_change_of_a_mode_and_of_nothing_else(
     run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
-    monkeypatch.setattr("novacron.cli.redrawing.EVERY", 0.01)
+    monkeypatch.setattr("novacron.cli.watch.EVERY", 0.01)
     first = answer(path(mode=None), mode="hybrid", measured=False)
     second = answer(path(mode=None, samples=9), mode="hybrid", measured=False)
     third = answer(path(), mode="hybrid", measured=False)

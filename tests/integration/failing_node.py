@@ -16,6 +16,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.integration.fork_server import Boot
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODE_ID = "5f0c9e1a-7b3d-4c52-9a41-0d6e8f2b7c35"
 """Of every node here that is not told otherwise."""
@@ -130,21 +132,26 @@ class Scene:
             **self.environment,
         }
 
-    def run(self, report: Path | None = None) -> Outcome:
-        """Boot, and end when READY if it comes to that. *report*: for ``--report``."""
+    def run(self, report: Path | None = None, forked: Boot | None = None) -> Outcome:
+        """Boot, and end when READY if it comes to that. *report*: for ``--report``. *forked* boots
+        it unless the scene needs another user, namespace or package."""
         report = report or self.root / "report.json"
-        done = subprocess.run(
-            self.command("--exit-when-ready", "--report", str(report)),
-            cwd=self.root,
-            env=self.surroundings(),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            timeout=PATIENCE,
-            check=False,
-        )
-        written: dict[str, Any] = json.loads(report.read_bytes()) if report.exists() else {}
-        return Outcome(done.returncode, done.stdout.decode(), written)
+        command = self.command("--exit-when-ready", "--report", str(report))
+        if forked is not None and not self.prefix and self.package == REPOSITORY:
+            status, output = forked(command[3:], self.root, self.surroundings())
+        else:
+            done = subprocess.run(
+                command,
+                cwd=self.root,
+                env=self.surroundings(),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                timeout=PATIENCE,
+                check=False,
+            )
+            status, output = done.returncode, done.stdout.decode()
+        return Outcome(status, output, json.loads(report.read_bytes()) if report.exists() else {})
 
 
 Words = Mapping[str, object]

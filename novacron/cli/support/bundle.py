@@ -14,9 +14,9 @@ from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
 
+from novacron import __version__
 from novacron.cli.client import client_for
 from novacron.cli.context_file import LOCAL, chosen
-from novacron.cli.parser import version
 from novacron.cli.support.scrubbing import scrub, scrub_file, scrub_lines
 from novacron.config.errors import ConfigInvalidError
 from novacron.config.options import find_data_directory, load_beside_node
@@ -143,7 +143,7 @@ def gather(args: argparse.Namespace) -> Bundle:
     bundle.add(
         "versions.json",
         {
-            "novacron": version(),
+            "novacron": __version__,
             "python": platform.python_version(),
             "system": platform.platform(),
             "packages": sorted({f"{one.name} {one.version}" for one in distributions()}),

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from novacron.cli.redrawing import redrawn
+from novacron.cli.watch import redrawn
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 from tests.cli.test_node import at
