@@ -272,7 +272,7 @@ class ComponentStatus(Record):
 
 
 class NodeView(Protocol):
-    """What a component may see of the node it runs in. Provided by the engine."""
+    """A component's view of the node it runs in. Provided by the engine."""
 
     @property
     def boot_id(self) -> str: ...
@@ -304,7 +304,7 @@ class NodeView(Protocol):
         ...
 
     def degraded(self) -> Sequence[JsonObject]:
-        """What serves with less or not at all: objects with ``name``, ``why``, and where known
+        """The components that are degraded or down: objects with ``name``, ``why``, and where known
         ``remedy``, ``key``, ``fallback``. Empty exactly when :attr:`state` is not degraded."""
         ...
 

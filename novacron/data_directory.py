@@ -51,7 +51,7 @@ class DataDirectory(Record):
 
     @property
     def state(self) -> Path:
-        """What the nodes of the cluster share, as far as this one keeps it."""
+        """This node's copy of the cluster's shared state."""
         return self.root / "state"
 
     @property

@@ -54,8 +54,8 @@ def decode(data: bytes) -> dict[str, Any]:
 
 
 def stamp(path: Path) -> Stamp | None:
-    """What changes when *path* is replaced; None when it is not there. Where it cannot be looked at,
-    that is a change as well: whoever reads it then is told why."""
+    """A value that changes when *path* is replaced; None when it is not there. If ``stat`` fails,
+    that is a change as well: the next read says why."""
     try:
         found = os.stat(path)
     except FileNotFoundError:

@@ -95,7 +95,7 @@ def _make_durably(directory: Path) -> None:
 
 
 def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
-    """What an operator should know about *exc*, met at the first touch of the data directory."""
+    """The operator's error for *exc*, met at the first touch of the data directory."""
     place = Path(os.fsdecode(exc.filename)) if exc.filename else root
     why = f"{exc.strerror or exc} ({place})"
     remedy = "set system.data_dir to a directory that can be written"
@@ -136,7 +136,7 @@ def who_may(path: Path) -> str:
 
 
 def who_should(root: Path) -> str:
-    """What lets this process use the data directory *root*: never another owner for what lies above it,
+    """The remedy that lets this process use the data directory *root*: never another owner for what lies above it,
     which may be ``/``."""
     user = _user(os.geteuid())
     if os.path.lexists(root):

@@ -17,7 +17,7 @@ from contextvars import Context, ContextVar, copy_context
 Value = str | int | float | bool
 
 CONTEXT_BYTES = 25
-"""What names a span to another process, as in W3C Trace Context: trace id (16), span id (8), flags (1)."""
+"""Identifies a span to another process, as in W3C Trace Context: trace id (16), span id (8), flags (1)."""
 _TRACEPARENT = rb"(?!ff)[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(?:-.*)?"
 
 _current: ContextVar[Span | None] = ContextVar("span", default=None)

@@ -26,7 +26,7 @@ def open_missing() -> None:
 
 
 def tolerate_lost_errors() -> None:
-    """What cannot be written to standard error is lost, and nothing else: no command fails for it."""
+    """Drop text that cannot be written to standard error: no command fails for it."""
     stream = sys.stderr
     if isinstance(stream, TextIOWrapper):
         sys.stderr = _Diagnostics(

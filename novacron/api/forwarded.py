@@ -104,12 +104,12 @@ class ForwardedCalls:
             problem = _problem(cause_of(exc))
         await remote.finish(problem)
 
-    # --- Whether, and what is recorded -----------------------------------------------------------
+    # --- Role check and audit log ---- -----------------------------------------------------------
 
     async def _audited(
         self, action: str, caller: Caller, target: str, work: Callable[[], Awaitable[Any]]
     ) -> Any:
-        """What *work* returns, where *caller* may do *action*. A change is on record before it is made."""
+        """Run *work* if *caller* may do *action*. A change is on record before it is made."""
         await self._check(action, caller, target)
         if not RULES[action].changes:
             return await work()
@@ -152,7 +152,7 @@ class ForwardedCalls:
 
 
 def _target(row: Operation | StreamRow, request: BaseModel) -> str:
-    """What the audit log names: the path, as of a call that came here."""
+    """The target for the audit log: the path that a direct call would have had."""
     return PREFIX + row.path.format(**request.model_dump())
 
 
@@ -192,7 +192,7 @@ async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> JsonObject
 
 
 def _problem(error: Exception) -> JsonObject:
-    """What the other node makes an error of, as if it had happened there."""
+    """*error* as the forwarding node will raise it, as if it had happened there."""
     if isinstance(error, NovaCronError) and status_of(error) != 500:
         return told_of(error, status_of(error))
     incident = secrets.token_hex(8)

@@ -96,7 +96,7 @@ class BootState:
         return self.previous is not None and self.previous["checkpoint"] in ENDINGS
 
     def describe_configuration(self, digest: str, configuration: JsonObject) -> None:
-        """What every following checkpoint says the node was configured as."""
+        """Set the configuration that the following checkpoints hold."""
         self._described = (digest, configuration)
 
     def write_checkpoint(self, name: str, started: Sequence[str]) -> None:
@@ -221,7 +221,7 @@ def _check_checkpoint(body: JsonObject) -> None:
         raise DamagedFileError("it names no checkpoint")
     pending = body.get("owed")
     if not isinstance(pending, list):
-        raise DamagedFileError("it does not say what is owed")
+        raise DamagedFileError("it lists no undo steps")
     for step in pending:
         UndoStep.from_json(step)
 

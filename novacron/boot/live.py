@@ -47,7 +47,7 @@ class Row:
 
 
 class Picture:
-    """What the events so far add up to. Pure: no clock, no output."""
+    """The state of the boot after the events so far. Pure: no clock, no output."""
 
     def __init__(self) -> None:
         self.phases: dict[str, list[Row]] = {}

@@ -87,7 +87,7 @@ class EngineView:
         return self.stage
 
     def degraded(self) -> list[JsonObject]:
-        """What serves with less or not at all, and why; empty on a node that is whole."""
+        """The components that are degraded or down, and why."""
         found: list[JsonObject] = []
         for unit in self._units.values():
             if unit.serving and unit.state is not ComponentState.DEGRADED:

@@ -189,7 +189,7 @@ class Notifier:
 
 
 def watchdog_seconds(usec: str | None, owner: str | None, pid: int) -> float | None:
-    """What ``WATCHDOG_USEC`` and ``WATCHDOG_PID`` ask of process *pid*; None is nothing."""
+    """The timeout that ``WATCHDOG_USEC`` and ``WATCHDOG_PID`` set for process *pid*, if any."""
     if usec is None or not usec.isascii() or not usec.isdecimal() or int(usec) == 0:
         return None
     if owner is not None and owner != str(pid):

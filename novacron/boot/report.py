@@ -63,7 +63,7 @@ class PhaseRecord(TypedDict):
 
 
 class PreludeRecord(TypedDict):
-    """What happened before the engine ran: interpreter, imports, configuration."""
+    """A step before the engine ran: interpreter, imports, configuration."""
 
     name: str
     start: float

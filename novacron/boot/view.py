@@ -159,7 +159,7 @@ def open_view(
 
 
 def style_of(stream: TextIO, environment: Mapping[str, str], *, terminal: bool) -> Style:
-    """What *stream* can show: https://no-color.org, TERM, the locale's encoding, the width."""
+    """The style that suits *stream*: https://no-color.org, TERM, the locale's encoding, the width."""
     capable = environment.get("TERM", "dumb") not in ("dumb", "unknown", "")
     # Piped text has no width; 100 columns keep messages on few lines without losing the shape.
     width = 100

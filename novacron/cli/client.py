@@ -202,7 +202,7 @@ class NodeClient:
         return answer
 
     def refusal(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:
-        """What a problem document (RFC 9457) says, as an error; *what* as the node says it if empty."""
+        """A problem document (RFC 9457) as an error. An empty *what* is taken from the document."""
         why = str(problem.get("detail") or problem.get("title") or f"status {status}")
         if not what:
             what, _, why = why.partition(": ")

@@ -69,7 +69,7 @@ def recover(args: argparse.Namespace) -> int:
 def status(args: argparse.Namespace) -> int:
     client = client_for(args)
     answer = client.get("cluster")
-    # The state is shown all the same to whoever may not read machines, or where that fails.
+    # The state is shown all the same to a caller who may not read machines, or where that fails.
     with contextlib.suppress(NovaCronError):
         listed = client.get("cluster/vms")
         answer["vms"] = [

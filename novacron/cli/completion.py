@@ -23,7 +23,7 @@ _DEADLINE = 0.7
 """Seconds for the node's answer: a person waits, and may type on without it."""
 
 _FILES = frozenset(("FILE", "DIR", "PATH"))
-"""What arguments are called that take a file of this host."""
+"""Metavars of the arguments that take a file of this host."""
 
 _VMS, _IMAGES, _NODES = ("vms", "name"), ("images", "name"), ("nodes", "name")
 _NAMED = {
@@ -119,7 +119,7 @@ def _values(
     parser: argparse.ArgumentParser,
     **others: object,
 ) -> list[str]:
-    """What an argument may be that has no fixed choices."""
+    """Completions of an argument that has no fixed choices."""
     found: list[str] = []
     for kind in str(action.metavar).split("|"):
         if kind in _FILES:
@@ -144,8 +144,7 @@ def _values(
 
 
 def known_names(typed: list[str], path: str, member: str) -> list[str]:
-    """What the node has that the words *typed* say; nothing where it cannot be asked, of which a shell
-    can say nothing."""
+    """Names from the node that the words *typed* choose; none on an error, which a shell cannot show."""
     from novacron.cli.client import NodeLacksError, add_node_options, client_for
     from novacron.config.options import add_configuration_options
     from novacron.errors import NovaCronError

@@ -86,7 +86,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
 
 def _load(args: argparse.Namespace) -> LoadedConfiguration:
-    """What *args* ask for; what looks like a mistake in it goes to standard error."""
+    """Load the configuration; its warnings go to standard error."""
     loaded = load_from(args)
     for warning in loaded.warnings:
         print(f"novacron: warning: {warning}", file=sys.stderr)

@@ -86,7 +86,7 @@ def _command(parser: argparse.ArgumentParser, shared: Iterable[str]) -> Iterator
 
 
 def _node() -> argparse.ArgumentParser:
-    """What the node takes, which the command only passes on."""
+    """The parser of the node, whose options the command only passes on."""
     from novacron.node.arguments import parser
 
     found = parser()

@@ -203,7 +203,7 @@ def items_of(answer: Any, name: str) -> list[Mapping[str, Any]]:
 
 
 def _short(value: Any) -> Any:
-    """Of a health object, the state and what it says."""
+    """A health object as its state and message; any other value as it is."""
     if isinstance(value, Mapping):
         message = value.get("message")
         return f"{value.get('state', '-')}" + (f" ({message})" if message else "")

@@ -86,7 +86,7 @@ def _state(node: Node) -> str:
 
 
 def _note(node: Node) -> str:
-    """What is to be known of a node beyond its line; else nothing."""
+    """The note on a node below the table, if it needs one."""
     name = cell(node["name"])
     notes = [_state_note(node)]
     if taken := node.get("taken_vms"):

@@ -20,7 +20,7 @@ from novacron.cli.stored import ArgumentError
 BLOCK = 1024 * 1024
 _LONGEST_NAME = 63
 REFERENCE = r"[A-Za-z0-9._-]{1,128}"
-"""What may stand for a machine or an image: a name, an id, the beginning of an id."""
+"""A reference to a machine or an image: a name, an id, the beginning of an id."""
 
 
 def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
@@ -108,7 +108,7 @@ def image_for(work: Work, text: str, kind: str) -> str:
 
 
 def _blocks(file: BufferedReader, length: int, name: str, advance: Advance) -> Iterator[bytes]:
-    """What *file* holds, shown as it goes."""
+    """The content of *file*, with a progress bar."""
     began, sent = time.monotonic(), 0
     while block := file.read(min(BLOCK, length - sent)):
         yield block

@@ -33,7 +33,7 @@ def redrawn(shown: str, drawn: int, size: os.terminal_size) -> tuple[str, int]:
 
 
 class _Output(io.StringIO):
-    """What a command prints, laid out for where it will go."""
+    """Captures a command's output, laid out for the real standard output."""
 
     def __init__(self, terminal: bool) -> None:
         super().__init__()

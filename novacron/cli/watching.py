@@ -48,7 +48,7 @@ class Follower:
         return self.patiently(lambda: self.client.get(path))
 
     def patiently(self, ask: Callable[[], Any]) -> Any:
-        """What *ask* returns once the node is there. Raises as :meth:`get`."""
+        """Call *ask* until the node answers. Raises as :meth:`get`."""
         try:
             return ask()
         except (NodeUnreachableError, NodeNotRunningError) as exc:
@@ -68,7 +68,7 @@ class Follower:
                 return answer
 
     def views(self, ids: Sequence[str]) -> list[View]:
-        """Of the transfers *ids*; of all under way when there are none."""
+        """The transfers *ids*; all under way when there are none."""
         if not ids:
             return list(self.get("transfers?state=active")["transfers"])
         return [self.get(f"transfers/{id}") for id in ids]

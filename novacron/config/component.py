@@ -69,7 +69,7 @@ class DataDirectoryUnavailableError(ConfigError, UnavailableError):
 
 
 class RestoredConfigurationError(ConfigError, ConflictError):
-    """What runs is a stored copy, so there is nothing to read again."""
+    """The node runs on a stored copy, so there is nothing to read again."""
 
     code = "config.restored"
 

@@ -90,7 +90,7 @@ def parse_file(path: Path, data: bytes) -> Node | Problem:
 
 
 def _other_format(text: str) -> str:
-    """What a file that is neither YAML nor JSON is, by its first line that says something."""
+    """Guess the format of a file that is neither YAML nor JSON from its first significant line."""
     lines = (line.strip() for line in text.splitlines())
     first = next((line for line in lines if line and line[0] not in "#;"), "")
     if re.fullmatch(r"\[+[\w.\"' -]+\]+\s*([#;].*)?", first) or re.match(r"[\w.\"'-]+\s+=", first):

@@ -41,18 +41,18 @@ unit, which systemd also hands to the process itself; and the file that keys are
 
 
 class Shape(Record):
-    """What a value of one type may be."""
+    """The type of a key's value."""
 
     base: str
     """``bool``, ``int``, ``float``, ``str``, ``choice``, ``list`` or ``map``."""
     optional: bool = False
     choices: tuple[str, ...] = ()
     item: Shape | None = None
-    """Of a list's members, or a map's values."""
+    """The shape of a list's members, or a map's values."""
     words: str = ""
     """The same for a person."""
     kind: str = ""
-    """What a number counts (``seconds``, ``days``, ``bytes``, ``rate``), or that a text is a ``path`` or a
+    """The unit of a number (``seconds``, ``days``, ``bytes``, ``rate``), or that a text is a ``path`` or a
     ``reference``."""
 
 

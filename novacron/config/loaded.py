@@ -38,7 +38,7 @@ def digest_of(settings: Settings) -> str:
 
 
 class Inputs(Record):
-    """What :func:`novacron.config.load` was given besides files, to do it again."""
+    """The arguments of :func:`novacron.config.load` besides files, kept for a reload."""
 
     overrides: Mapping[str, Any] | tuple[Override, ...] = ()
     environ: Mapping[str, str] = {}
@@ -52,7 +52,7 @@ class LoadedConfiguration(Record):
 
     settings: Settings
     digest: str
-    """Of the values alone: the same values from another file have the same digest."""
+    """Covers the values alone: the same values from another file have the same digest."""
     files: tuple[Path, ...] = ()
     """In the order given, absolute."""
     file_digests: tuple[str, ...] = ()

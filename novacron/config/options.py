@@ -65,7 +65,7 @@ def _setting(text: str) -> Override:
 
 
 def overrides_from(args: argparse.Namespace) -> tuple[Override, ...]:
-    """What the options in *args* set; a shorthand wins over ``--set`` of the same key."""
+    """The keys that the options in *args* set; a shorthand wins over ``--set`` of the same key."""
     found: list[Override] = list(args.settings)
     for attribute, (flag, key) in _SHORTHANDS.items():
         value: Any = getattr(args, attribute, None)
@@ -88,7 +88,7 @@ def load_from(
 
 
 def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
-    """What a command goes by: the files that *args* or ``NOVACRON_CONFIG`` name, else what the node on
+    """A command's configuration: the files that *args* or ``NOVACRON_CONFIG`` name, else what the node on
     the data directory runs with, else as :func:`load_from`.
 
     Raises:

@@ -68,7 +68,7 @@ def check(args: argparse.Namespace) -> int:
 def _preflight(
     args: argparse.Namespace, data: DataDirectory, definitions: Iterable[Definition]
 ) -> tuple[list[NovaCronError], list[NovaCronError]]:
-    """What would end the boot, and what the node would do without."""
+    """The errors that would fail the boot, and those that would degrade the node."""
     failures: list[NovaCronError] = []
     losses: list[NovaCronError] = []
     try:

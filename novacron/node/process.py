@@ -126,7 +126,7 @@ class NodeProcess:
         return self._exit_code(code)
 
     def _exit_code(self, code: int) -> int:
-        """What the process ends with when the engine ended with *code*."""
+        """The exit status when the engine ended with *code*."""
         if not self._args.exit_when_ready:
             return code
         if self._node.ready_seconds is None:

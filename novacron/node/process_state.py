@@ -47,7 +47,7 @@ class ProcessState:
 
 
 def read_process_state(data: DataDirectory, boot_id: str) -> JsonObject:
-    """What the node of the boot *boot_id* has told; empty while it has told nothing."""
+    """The file as the boot *boot_id* wrote it; empty if that has written none."""
     try:
         found = json.loads((data.run / FILE_NAME).read_bytes())
         return found if found["boot_id"] == boot_id else {}

@@ -335,7 +335,7 @@ def test_the_recovery_itself_can_die_after_any_operation(
         } == expected, what
 
 
-def test_a_step_that_cannot_be_undone_halts_the_boot_and_stays_owed_until_it_can(
+def test_a_step_that_cannot_be_undone_halts_the_boot_and_stays_pending_until_it_can(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expected: dict[str, object]
 ) -> None:
     root = tmp_path / "root"

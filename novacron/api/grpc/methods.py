@@ -13,7 +13,7 @@ from novacron.record import Record
 PACKAGE = "novacron.v1"
 SERVICE = f"{PACKAGE}.NovaCron"
 OTHERS = "other_fields"
-"""Of a record that may have more fields than it declares: holds these."""
+"""The field that holds the undeclared fields of an open record."""
 WRAPPED = "values"
 """The one field of a message around a list or a map, where "empty" and "not given" differ."""
 

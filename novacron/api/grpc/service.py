@@ -159,9 +159,9 @@ class _Rpc:
         if isinstance(row, Operation):
             await self._watch(row, request, state)
             return
-        patience = self._gate.request_timeout if row.uploads else None
+        idle_timeout = self._gate.request_timeout if row.uploads else None
         work = await self._gate.streams.placed(row, state["caller"], request, self._node)
-        await work(_Chunks(self._exchange, first, state["deadline"], patience))
+        await work(_Chunks(self._exchange, first, state["deadline"], idle_timeout))
 
     async def _watch(self, operation: Operation, request: Any, state: dict[str, Any]) -> None:
         """Answer at once, and again whenever there is news. Nothing is queued: a slow client is
@@ -185,11 +185,11 @@ class _Rpc:
 
 
 class _Chunks:
-    """The messages of a call, with the face of a WebSocket.
+    """The messages of a call, with the interface of a WebSocket.
 
     Args:
       first: The message that opened it.
-      patience: Of an upload: seconds for each further one to arrive.
+      idle_timeout: Seconds for each further message of an upload to arrive.
     """
 
     def __init__(
@@ -197,12 +197,12 @@ class _Chunks:
         exchange: Exchange,
         first: dict[str, Any],
         deadline: trio.CancelScope,
-        patience: float | None,
+        idle_timeout: float | None,
     ) -> None:
         self._exchange = exchange
         self._message = first
         self._deadline = deadline
-        self._patience = patience
+        self._idle_timeout = idle_timeout
         self._ended = False
 
     async def accept(self) -> None:
@@ -216,11 +216,11 @@ class _Chunks:
             if self._message.get("end"):
                 self._ended = True
                 return END
-            self._deadline.deadline = trio.current_time() + (self._patience or math.inf)
+            self._deadline.deadline = trio.current_time() + (self._idle_timeout or math.inf)
             await trio.lowlevel.checkpoint()
             message = await self._exchange.receive(MOST)
             self._deadline.deadline = math.inf
-            if message is None and self._patience:
+            if message is None and self._idle_timeout:
                 # No sign that a file is whole: Node.js also ends its side when it cancels.
                 raise StreamInvalidError(
                     "the upload is not whole",

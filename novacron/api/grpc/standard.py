@@ -20,7 +20,7 @@ SMALL = 1024
 """Bytes of a request to either."""
 
 PROBES = {"": "/readyz", SERVICE: "/readyz", "liveness": "/livez", "startup": "/startupz"}
-"""What a client may ask the health of, and the probe that says it."""
+"""The probe behind each service name of the health protocol."""
 ARRIVAL = 10.0
 """Seconds for a request to arrive."""
 LOOK_AGAIN = 1.0

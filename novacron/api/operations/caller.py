@@ -25,7 +25,7 @@ class Caller:
         self.private = private
         """Whether the connection is encrypted."""
         self.target = ""
-        """What the audit log names, where the path does not say it."""
+        """The target for the audit log, where the path does not say it."""
 
     def __str__(self) -> str:
         """As tasks and the audit log keep it."""
@@ -36,7 +36,7 @@ class Caller:
         """Return if the caller may do *action* to all of *resources*. By role it may: that was decided
         before the call was read.
 
-        *doing* names the call, for whoever reads the error.
+        *doing* names the call in the error.
 
         Raises:
           ForbiddenError: it may not; says which rule decided. The denial is put on record.

@@ -171,7 +171,7 @@ _HOST = (
 
 
 def _host(host: Mapping[str, Any]) -> JsonObject:
-    """What is shown of a host; null where it never said."""
+    """The figures of a host; null where it never reported any."""
     return {name: host.get(name) for name in _HOST}
 
 

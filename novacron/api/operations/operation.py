@@ -162,7 +162,7 @@ def request_record(name: str) -> type[BaseModel]:
 
 
 def matched(template: str, path: str) -> dict[str, str] | None:
-    """What *path* has for the parts in braces of *template*; None: it is another path. Part by part:
+    """The values in *path* for the parts in braces of *template*; None: it is another path. Part by part:
     compiling an expression for each row would cost a boot 5 ms."""
     own, given = template.split("/"), path.split("/")
     if len(own) != len(given):

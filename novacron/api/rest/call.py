@@ -43,7 +43,7 @@ class Call:
         self.caller: Caller | None = None
         """Once the call is let through."""
         self.status: int | None = None
-        """Of the answer, once it has begun."""
+        """The status of the answer, once it has begun."""
         self.reading = False
         self.by_cookie = False
 

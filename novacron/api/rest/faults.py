@@ -115,7 +115,7 @@ def _unknown(record: type[BaseModel], place: tuple[str | int, ...]) -> str:
 
 
 def nearest(name: str, known: list[str]) -> str | None:
-    """Of *known* the one that *name* was probably meant to be."""
+    """The name in *known* that is most like *name*."""
     lower = name.lower().replace("-", "_")
     for one in known:
         # `memory` for memory_bytes, which the letters alone would not tell from a typing error.

@@ -124,7 +124,7 @@ class Router:
     async def _placed(
         self, operation: Operation, caller: Caller, request: Any, node: str
     ) -> Handler:
-        """What answers: the operation's own handler, or that of the node which the call is about."""
+        """The operation's own handler, or one that forwards to the node which the call is about."""
         orchestration = self._services.orchestration
         if orchestration is None or not orchestration.available:
             return operation.handler

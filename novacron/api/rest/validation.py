@@ -94,7 +94,7 @@ def _made(
     path: Mapping[str, str],
     place: str,
 ) -> BaseModel:
-    """What *make* returns; raises with *faults* and those it finds. *place* is where fields stand that
+    """Call *make*; raises with *faults* and those it finds. *place* is where fields stand that
     are not in the *path*."""
     try:
         found = make(record)

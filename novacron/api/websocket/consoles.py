@@ -37,7 +37,7 @@ class Consoles:
 
 
 class _Line:
-    """The connection to one console. Whoever of its clients has shown all reads for everybody, so that
+    """The connection to one console. The first client to have caught up reads for everybody, so that
     it needs no task of its own."""
 
     def __init__(self, guest: trio.abc.Stream) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.requests import FollowEvents
 
 SHARE = 0.75
-"""Of the connections and open files, what followers may take: calls and probes need the rest."""
+"""The share of connections and open files that followers may take: calls and probes need the rest."""
 BATCH = 64
 """Events in one write; and clients that are written to before other tasks have their turn."""
 
@@ -59,7 +59,7 @@ class Feed:
                 remedy="raise api.max_connections and the limit of open files (LimitNOFILE=)",
                 key="api.max_connections",
             )
-        # Before it opens: the client is owed all that happens once it has seen it open.
+        # Before it opens: the client must get all that happens once it has seen it open.
         position = events.number - 1 if request.after is None else request.after
         self._add(1)
         try:

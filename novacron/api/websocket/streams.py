@@ -245,7 +245,7 @@ class Streams(Group):
     async def placed(
         self, row: StreamRow, caller: Caller, request: BaseModel, node: str
     ) -> Callable[[Any], Awaitable[None]]:
-        """What serves a stream: the row's own handler, or that of the node which it is about."""
+        """The row's own handler, or one that relays to the node which the stream is about."""
         await opened(self._services)
         forwarder = self._orchestration.forwarder
         owner = await forwarder.owner(request, caller.principal, node)
@@ -274,7 +274,7 @@ class Streams(Group):
 
 
 class Upload:
-    """A file that comes as the body of a ``PUT``, with the face of a stream."""
+    """A file that comes as the body of a ``PUT``, with the interface of a stream."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope = scope
@@ -312,7 +312,7 @@ async def end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
 
 
 async def _tell(stream: WebSocket, error: NovaCronError) -> None:
-    """The problem document, for whoever follows the messages: a close frame has room for 123 bytes."""
+    """Send the problem document as a message: a close frame has room for only 123 bytes."""
     if not stream.accepted or status_of(error) == 500:
         return
     problem = problem_of(error)
@@ -322,7 +322,7 @@ async def _tell(stream: WebSocket, error: NovaCronError) -> None:
 
 
 async def _sent(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
-    """What the client sends until it says that this was all.
+    """The client's data, up to its end message.
 
     Raises:
       StreamInvalidError: it closed before, or said something else.

@@ -46,7 +46,7 @@ class Blame:
 
     @property
     def own(self) -> float:
-        """What the component itself is to blame for."""
+        """Seconds that the component itself took."""
         return self.work + self.sleep + self.fallback
 
     def as_json(self) -> dict[str, Any]:

@@ -86,7 +86,7 @@ def limit(report: Report) -> float:
             if record["phase"] == phase["name"] and finished(record) is not None
         }
         ends: dict[str, float] = {}
-        # Whoever started first depends on nobody who started later: start order is a topological
+        # The order of the starts is a topological
         # order, because a dependency has finished before its dependent starts.
         for record in sorted(members.values(), key=lambda record: record["started"] or 0.0):
             dependencies = [ends.get(name, 0.0) for name in _dependencies(record)]
@@ -217,7 +217,7 @@ def _chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentRecord, st
 def _before(
     report: Report, record: ComponentRecord, members: dict[str, ComponentRecord]
 ) -> tuple[ComponentRecord | None, str]:
-    """Whose end let *record* start, and in which sense."""
+    """The component whose end let *record* start, and the reason."""
     started = record["started"] or 0.0
     dependency = _latest([members[name] for name in _dependencies(record) if name in members])
     ready = finished(dependency) if dependency is not None else record["phase_started"]

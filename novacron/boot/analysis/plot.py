@@ -314,7 +314,7 @@ class Waterfall:
 
 
 def _remark(record: ComponentRecord, now: float) -> str:
-    """What stands beside a bar: how long, how often, how it ended."""
+    """The label beside a bar: how long, how often, how it ended."""
     attempts = record["attempts"]
     words = duration((finished(record) or now) - attempts[0]["start"])
     if len(attempts) > 1:

@@ -1,4 +1,4 @@
-"""What a support bundle holds. Parts are listed, so that nothing gets in by lying in a directory."""
+"""Gathers a support bundle. Parts are listed, so that nothing gets in by lying in a directory."""
 
 from __future__ import annotations
 

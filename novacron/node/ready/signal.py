@@ -1,4 +1,4 @@
-"""The last activity: tell whoever waits that the node is READY."""
+"""The last activity: write the ready file (``--ready-file``)."""
 
 from __future__ import annotations
 
