@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cli import pid_file
+from novacron.cli import client
 from novacron.cli.client import client_for, is_loopback, read_token, split_address
 from novacron.cli.parser import build_parser
 from novacron.cli.tables import cell, pairs, table
@@ -187,9 +187,9 @@ def test_the_token_is_not_shown_to_another_users_process_that_has_the_nodes_numb
 ) -> None:
     # Its number came round again, and it listens where the node did.
     write_node(node, os.getpid(), rest.address)
-    real = pid_file._owner
+    real = client._owner
     with monkeypatch.context() as patch:
-        patch.setattr(pid_file, "_owner", lambda path: 4711 if "proc" in str(path) else real(path))
+        patch.setattr(client, "_owner", lambda path: 4711 if "proc" in str(path) else real(path))
         assert f"left behind by process {os.getpid()}" in fails(run, *at(node))
     assert rest.asked == []
 
