@@ -21,7 +21,7 @@ class Models(Group):
     @operation("ml.list", "GET /models", action="ml.read", answer="MlModelList")
     async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """The models of this node, with their versions."""
-        engine = await self._orchestration.learning.engine()
+        engine = await self._orchestration.learner.engine()
         return {"models": [await served.view() for served in engine.models]}
 
     @operation("ml.read", "GET /models/{model}", answer="MlModel")
@@ -39,7 +39,7 @@ class Models(Group):
                 remedy="leave out --traces to learn from the node's own links",
             )
         return self._started(
-            await self._orchestration.learning.train(request.model_dump(), str(caller))
+            await self._orchestration.learner.train(request.model_dump(), str(caller))
         )
 
     @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
@@ -59,4 +59,4 @@ class Models(Group):
         return await served.view()
 
     async def _served(self, request: requests.OfModel) -> Served:
-        return (await self._orchestration.learning.engine()).model(request.model)
+        return (await self._orchestration.learner.engine()).model(request.model)
