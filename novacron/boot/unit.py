@@ -150,6 +150,43 @@ def sole_cause(error: BaseException) -> BaseException:
 class Unit:
     """Mutable; only the Trio thread touches it. Times are seconds since process start."""
 
+    # Above 30 attributes, CPython gives each instance a full dictionary.
+    __slots__ = (
+        "_deep_trouble",
+        "attempts",
+        "backoff",
+        "component",
+        "criticality",
+        "eligible",
+        "entered",
+        "failure",
+        "failure_error",
+        "fallback",
+        "fell_back",
+        "health",
+        "invocation",
+        "lost_at",
+        "name",
+        "phase",
+        "ready",
+        "required_by",
+        "requires",
+        "restorations",
+        "restoring",
+        "retry_sleep",
+        "sleep_scope",
+        "start_seconds",
+        "started",
+        "state",
+        "stop_asked",
+        "stop_error",
+        "stopped",
+        "tasks",
+        "tries",
+        "wanted_by",
+        "wants",
+    )
+
     def __init__(self, definition: Definition, backoff: Backoff) -> None:
         self.name = definition.name
         self.phase = definition.phase

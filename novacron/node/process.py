@@ -37,7 +37,6 @@ from novacron.node.composition import engine_options, resolve
 from novacron.node.failures import early_report, new_view, write_report
 from novacron.node.process_state import ProcessState
 from novacron.node.ready.signal import ReadyFile
-from novacron.node.reload import Outcome, reload
 
 _log = logging.getLogger("novacron.boot")
 
@@ -158,6 +157,8 @@ class NodeProcess:
                     await self._process_state.stopping()
 
     async def _reload(self) -> None:
+        from novacron.node.reload import Outcome, reload
+
         if self._node.stage is NodeState.READY:
             self._notifier.reloading()
             outcome = await reload(self._engine, self._state)
