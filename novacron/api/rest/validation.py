@@ -1,4 +1,4 @@
-"""What a call brings, as the record of its request; or every fault of it at once, in words."""
+"""Validates path, query and body of a call into its request record, and lists all faults at once."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def _made(
     path: Mapping[str, str],
     place: str,
 ) -> BaseModel:
-    """What *make* returns; raises with *faults* and those it finds. *place* is where fields stand that
+    """Call *make*; raises with *faults* and those it finds. *place* is where fields stand that
     are not in the *path*."""
     try:
         found = make(record)
