@@ -29,7 +29,7 @@ from novacron.component import (
     Phase,
     ReloadableComponent,
 )
-from novacron.config import LoadedConfiguration
+from novacron.config.component import Configuration
 from novacron.config.schema import ApiSettings
 from novacron.data_directory import DataDirectory
 from novacron.database import Database
@@ -70,7 +70,7 @@ class Services(Record):
     trust: Trust | None
     dwcp: Dwcp | None
     environment: Environment
-    configuration: LoadedConfiguration
+    configuration: Configuration
     directory: DataDirectory
     api: Component
     cluster_tokens: ClusterTokens | None = None
@@ -100,7 +100,7 @@ class Api(ReloadableComponent, ObservableComponent):
         dwcp: Dwcp | None,
         environment: Environment,
         identity: Identity,
-        configuration: LoadedConfiguration,
+        configuration: Configuration,
         settings: ApiSettings,
         directory: DataDirectory,
         node: NodeView,
@@ -239,9 +239,9 @@ class Api(ReloadableComponent, ObservableComponent):
 
 
 def _cluster_tokens(
-    database: Database, cache: Cache | None, configuration: LoadedConfiguration
+    database: Database, cache: Cache | None, configuration: Configuration
 ) -> ClusterTokens | None:
-    settings = configuration.settings
+    settings = configuration.loaded.settings
     if settings.database.engine != "postgresql":
         return None
     from novacron.cluster.tokens import ClusterTokens

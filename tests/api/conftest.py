@@ -11,6 +11,7 @@ from novacron.api import Api
 from novacron.cluster.tokens import ClusterTokens
 from novacron.component import NodeView
 from novacron.config import LoadedConfiguration
+from novacron.config.component import Configuration
 from novacron.config.schema import ApiSettings, NetworkSettings, SecuritySettings, Settings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
@@ -40,7 +41,7 @@ class Node:
         self.orchestration: OrchestrationStandIn | None = OrchestrationStandIn()
         self.state: StateStandIn | None = StateStandIn()
         self.settings = ApiSettings(port=0)
-        self.configuration = LoadedConfiguration(Settings(), "d1ge57")
+        self.configuration = Configuration(LoadedConfiguration(Settings(), "d1ge57"), directory)
         self.cluster_tokens: ClusterTokens | None = None
         self.security = Security(
             cast(Identity, IdentityStandIn()),

@@ -27,7 +27,7 @@ class Sharing(Node):
 
     def __init__(self, node: Node, store: Any) -> None:
         self.__dict__.update(node.__dict__)
-        self.configuration = LoadedConfiguration(Settings(**SHARED), "d1ge57")
+        self.configuration.loaded = LoadedConfiguration(Settings(**SHARED), "d1ge57")
         self.store = store
 
     def api(self, **settings: Any) -> Api:

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from bench.rest_load import Client, admin_token
 from novacron.config.options import add_configuration_options, load_beside_node
 from tests.integration.node_process import (
     ANY_HOST,
@@ -104,6 +105,11 @@ def test_sighup_applies_a_new_log_level(data: Path, tmp_path: Path) -> None:
         node.send(signal.SIGHUP)
         changed = node.wait_log("configuration reloaded")["changed"]
         assert changed == {"system.log_level": "debug"}
+        client = Client(node.wait_ready()["addresses"]["rest"], admin_token(data))
+        assert (
+            client.call("GET", "/api/v1/configuration/system.log_level").document["value"]
+            == "debug"
+        )
         (tmp_path / "node.yaml").write_text("system: {log_level: error}\n")
         node.send(signal.SIGHUP)
         # At level error the record of this reload is itself not logged: what follows is.

@@ -125,7 +125,7 @@ class Status(Group):
     )
     async def configuration(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Every key's value, without secrets; where they came from, and their digest."""
-        loaded = self._services.configuration
+        loaded = self._services.configuration.loaded
         return {
             "digest": loaded.digest,
             "files": [str(path) for path in loaded.files],
@@ -135,7 +135,7 @@ class Status(Group):
     @operation("configuration.read", "GET /configuration/{key}", answer="KeyView")
     async def key(self, caller: Caller, request: requests.OfKey) -> JsonObject:
         """One key: value, default, source, meaning, what is accepted."""
-        return self._services.configuration.explain(request.key)._asdict()
+        return self._services.configuration.loaded.explain(request.key)._asdict()
 
     @operation("environment.read", "GET /environment", answer="Facts")
     async def environment(self, caller: Caller, request: requests.Nothing) -> JsonObject:

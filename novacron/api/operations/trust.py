@@ -62,7 +62,7 @@ class Trust(Group):
         changing them; none where the node shares no database. `novacron audit verify --anchors` holds a
         log against them."""
         services = self._services
-        if services.configuration.settings.database.engine != "postgresql":
+        if services.configuration.loaded.settings.database.engine != "postgresql":
             return {"shared": False, "append_only": None, "anchors": []}
         from novacron.cluster.checkpoints import CheckpointTable
 
@@ -110,7 +110,7 @@ class Trust(Group):
 
     def _peer_address(self) -> str:
         """Where other nodes reach this one; only the port where it listens on every address."""
-        given = self._services.configuration.settings.network.advertise_address
+        given = self._services.configuration.loaded.settings.network.advertise_address
         address = given or self._services.node.addresses.get("peer", "")
         host, port = partition_address(address)
         return f":{port}" if port and is_wildcard(host) else address

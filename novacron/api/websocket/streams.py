@@ -92,7 +92,7 @@ class Streams(Group):
 
     @cached_property
     def _feed(self) -> Feed:
-        return Feed(self._services.configuration.settings.api.max_connections)
+        return Feed(self._services.configuration.loaded.settings.api.max_connections)
 
     async def events(
         self, caller: Caller, request: requests.FollowEvents, stream: WebSocket
