@@ -34,7 +34,7 @@ class OfVm(Request):
 class PublishedPort(Request):
     """A port of the guest that this host answers for."""
 
-    protocol: Literal["tcp", "udp"] = Field("tcp", description="Of both ports.")
+    protocol: Literal["tcp", "udp"] = Field("tcp", description="The protocol of both ports.")
     host_address: str = Field("127.0.0.1", max_length=64, description="Address of this host.")
     host_port: int = Field(ge=1, le=65535, description="Port of this host.")
     guest_port: int = Field(ge=1, le=65535, description="Port of the guest.")
@@ -310,7 +310,7 @@ class Execute(OfVm):
     input: str | None = Field(None, description="What it reads on standard input.")
     encoding: Literal["text", "base64"] = Field(
         "text",
-        description="Of the input and of both outputs. text: UTF-8, and what is none is replaced.",
+        description="The encoding of input and outputs. text: UTF-8, with invalid bytes replaced.",
     )
     timeout: float = Field(
         60.0, gt=0, le=3600, description="Seconds until it is left alone and the call fails."

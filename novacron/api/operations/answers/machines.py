@@ -28,8 +28,8 @@ class ReplicaView(Answer):
 class HeldReplica(Answer):
     """A replica, as the node that holds it has it."""
 
-    id: str = Field(description="Of its machine.")
-    name: str = Field(description="Of its machine.")
+    id: str = Field(description="The id of its machine.")
+    name: str = Field(description="The name of its machine.")
     source: str = Field(description="Name of the node that sent it.")
     copied_at: float = Field(description="As of when it is; seconds since the epoch.")
     used_bytes: int = Field(description="What it takes of the pools.")
@@ -111,7 +111,7 @@ class VmSummary(Answer):
     created_at: float = Field(description="Seconds since the epoch.")
     restarts: int = Field(description="By the node, since its operator started it.")
     last_exit: str | None = Field(description="How it ended last, in a sentence.")
-    cpu_percent: float | None = Field(None, description="Of one processor, lately.")
+    cpu_percent: float | None = Field(None, description="Recent use; 100 is one processor.")
     node: str = Field("", description="Name of the node that it is on.")
 
 
@@ -237,9 +237,9 @@ class Image(Answer):
     kind: Literal["disk", "iso", "boot"] = Field(description="boot: a kernel or initial system.")
     pool: str
     format: Literal["qcow2", "raw"]
-    size_bytes: int = Field(description="Of the disk that it holds.")
-    file_bytes: int = Field(description="Of the file.")
-    sha256: str = Field(description="Of the file as it came.")
+    size_bytes: int = Field(description="The size of the disk in the image.")
+    file_bytes: int = Field(description="The size of the file.")
+    sha256: str = Field(description="The hash of the file as it was imported.")
     created_at: float = Field(description="Seconds since the epoch.")
     source: str = Field(description="File name or URL it came from, without credentials.")
     used_by: list[str] = Field(description="Names of the machines that need it.")
@@ -312,8 +312,8 @@ class UsageSample(Answer):
     """Means over one step. Null: it was not measured."""
 
     at: int = Field(description="When the step began; seconds since the epoch.")
-    cpu_percent: float | None = Field(description="Of one processor.")
-    memory_bytes: float | None = Field(description="Of the host's memory.")
+    cpu_percent: float | None = Field(description="Processor use; 100 is one processor.")
+    memory_bytes: float | None = Field(description="Host memory in use.")
     read_bps: float | None = Field(description="Bytes a second from disks.")
     written_bps: float | None = Field(description="Bytes a second to disks.")
     received_bps: float | None = Field(description="Bytes a second from the network.")
@@ -323,7 +323,7 @@ class UsageSample(Answer):
 class UsageHistory(Answer):
     """What a host or a machine has used."""
 
-    start: int = Field(description="Of the span's first step; seconds since the epoch.")
+    start: int = Field(description="The time of the first step; seconds since the epoch.")
     end: int = Field(description="Start of its last step, which goes on.")
     step_seconds: int
     samples: list[UsageSample] = Field(description="Oldest first; none for when it did not run.")
@@ -349,22 +349,22 @@ class MovePlan(Answer):
     fits: bool = Field(description="Whether it can go there.")
     checks: list[MoveCheck]
     memory_bytes: int = Field(
-        description="That would be sent, at most once and what changes again; 0: it does not run."
+        description="Memory to send, at most; changed pages go again; 0: it does not run."
     )
-    disk_bytes: int = Field(description="That its disks take here.")
-    snapshot_bytes: int = Field(description="Of its snapshots.")
-    image_bytes: int = Field(description="Of images that the other node needs first.")
+    disk_bytes: int = Field(description="The space that its disks take here.")
+    snapshot_bytes: int = Field(description="The size of its snapshots.")
+    image_bytes: int = Field(description="The size of the images that the other node needs first.")
     link_bytes_per_second: float | None = Field(
-        description="That reach the other node now. Null, as what follows, where it does not fit."
+        description="The current rate to the other node. This and the next fields are null if it does not fit."
     )
     written_bytes_per_second: float | None = Field(
-        description="Of its memory that the guest changes now."
+        description="The rate at which the guest changes its memory."
     )
     seconds: float | None = Field(
-        description="That the move would take. Null also where the guest writes faster than the link carries."
+        description="The expected duration. Null also where the guest writes faster than the link carries."
     )
-    downtime_seconds: float | None = Field(description="That the guest would stand still.")
-    seconds_low: float | None = Field(None, description="That the move takes at best.")
+    downtime_seconds: float | None = Field(description="How long the guest would stand still.")
+    seconds_low: float | None = Field(None, description="The duration at best.")
     seconds_high: float | None = Field(
         None, description="At worst; null also where it may not end."
     )
@@ -383,7 +383,7 @@ class PlannedMove(Answer):
     vm: str
     node: str | None = Field(description="Null: no node can take it.")
     why: str = Field(description="Why none can; else empty.")
-    seconds_low: float | None = Field(None, description="That its move takes at best.")
+    seconds_low: float | None = Field(None, description="The duration of its move at best.")
     seconds_high: float | None = Field(None, description="At worst, if its guest writes little.")
 
 
@@ -410,9 +410,9 @@ class Capacity(Answer):
     until: float | None = Field(
         None, description="When that ends by itself, in seconds since the epoch; null: it does not."
     )
-    memory_bytes: int = Field(description="Of the host.")
+    memory_bytes: int = Field(description="The host's memory.")
     memory_committed_bytes: int = Field(
-        description="Of the machines that run, and of moves under way."
+        description="Taken by running machines and by moves under way."
     )
     memory_limit_bytes: int = Field(description="What those that run may have together.")
     cpus: int

@@ -12,7 +12,9 @@ class MlQuality(Answer):
 
     samples: int
     loss: float | None
-    simple_loss: float | None = Field(description="Of the best simple rule, on the same samples.")
+    simple_loss: float | None = Field(
+        description="The loss of the best simple rule, on the same samples."
+    )
     coverage: float | None = Field(description="Share of them within the band from 10 to 90 %.")
     latency_seconds: float | None
 

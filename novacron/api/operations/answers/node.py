@@ -13,7 +13,7 @@ class NodeStatus(Answer):
     """How a node is."""
 
     node_id: str
-    boot_id: str = Field(description="Of this boot.")
+    boot_id: str = Field(description="The id of this boot.")
     version: str
     pid: int
     state: str = Field(description="starting, ready, degraded, stopping or failed.")
@@ -79,7 +79,7 @@ class ComponentView(Answer):
     start_seconds: float | None
     failure: Object | None = Field(description="The last one: what, why, remedy, key.")
     figures: Object | None = Field(
-        None, description="Of one that counts; asked for by its name only."
+        None, description="The component's counters; only when it is asked for by name."
     )
 
 
@@ -95,7 +95,7 @@ class BootReport(Answer):
 
     model_config = ConfigDict(extra="allow")
 
-    version: int = Field(description="Of this format.")
+    version: int = Field(description="The version of this format.")
     boot_id: str
     state: str
     seconds: float | None = Field(description="To READY or to failure; null while it boots.")
@@ -162,7 +162,7 @@ class PeerView(Answer):
     round_trip_seconds: float | None
     round_trip_minimum_seconds: float | None
     jitter_seconds: float | None
-    loss: float | None = Field(description="Of all pings, from 0 to 1.")
+    loss: float | None = Field(description="The share of pings that were lost, from 0 to 1.")
     clock_offset_seconds: float | None
     pings: int
 
@@ -209,7 +209,7 @@ class VoterView(Answer):
     role: Literal["voter", "copy"]
     leads: bool
     state: str = Field(description="serves, waits for the others, down or does not answer.")
-    version: str = Field(description="Of its etcd; empty where it is unknown.")
+    version: str = Field(description="The version of its etcd; empty where it is unknown.")
 
 
 class OtherNode(Answer):

@@ -11,7 +11,7 @@ class Coded(Answer):
     """Chunks that were encoded alike."""
 
     chunks: int = Field(description="How many.")
-    bytes: int = Field(description="Of content.")
+    bytes: int = Field(description="Bytes of content.")
     wire_bytes: int = Field(description="What they became.")
 
 
@@ -44,7 +44,7 @@ class CodingDecision(Answer):
 class CodingReport(Answer):
     """What an object's content became on its way, in all attempts."""
 
-    bytes: int = Field(description="Of content, zeros included.")
+    bytes: int = Field(description="Bytes of content, zeros included.")
     wire_bytes: int = Field(description="What it became, without headers and tags.")
     ratio: float | None = Field(
         description="Content, but for zeros, for each of wire_bytes; null where nothing was sent."
@@ -96,10 +96,10 @@ class Transfer(Answer):
     files_total: int
     files_done: int
     bytes_total: int
-    bytes_done: int = Field(description="Of content: there, or there again; holes included.")
-    bytes_moved: int = Field(description="Of content that crossed the link.")
-    bytes_zero: int = Field(description="Of content that was a hole.")
-    bytes_resent: int = Field(description="Of content that was sent more than once.")
+    bytes_done: int = Field(description="Bytes of content: there, or there again; holes included.")
+    bytes_moved: int = Field(description="Bytes of content that crossed the link.")
+    bytes_zero: int = Field(description="Bytes of content that was a hole.")
+    bytes_resent: int = Field(description="Bytes of content that was sent more than once.")
     wire_bytes: int = Field(description="On the wire: with headers, tags and what was sent again.")
     rate_bps: float = Field(description="Bytes of content a second, over the last five.")
     eta_seconds: float | None = Field(description="Until it is done; null where nobody can tell.")

@@ -23,7 +23,9 @@ class TokenView(Answer):
         description="How long its secret before the last rotation is still accepted."
     )
     scope: Scope = Field(description="Who takes it.")
-    created_by: str | None = Field(None, description="Of a cluster's: who made it.")
+    created_by: str | None = Field(
+        None, description="Who made it; only for a token of the cluster."
+    )
 
 
 class TokenList(Answer):
