@@ -1,4 +1,4 @@
-"""What can go wrong between a node and the authority it joins."""
+"""The errors between a node and the authority it joins."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ class AuthorityUnreachableError(NetworkError, TransientError):
 
 
 class NotTheInterfaceError(NetworkError, InvalidError):
-    """What answers at the address is not the REST interface of an authority's node."""
+    """The service at the address is not the REST interface of an authority's node."""
 
     code: ClassVar[str] = "trust.wrong_address"
 
 
 class WrongAuthorityError(SecurityError, DeniedError):
-    """Whoever answers is not the authority the token was made by. It was told nothing."""
+    """The other side is not the authority the token was made by. It was told nothing."""
 
     code: ClassVar[str] = "trust.wrong_authority"
 
@@ -47,7 +47,7 @@ class JoinAnswerError(SecurityError, RemoteProtocolError):
 
 
 class LivedNodeError(SecurityError, ConflictError):
-    """This node has a life that a join would end."""
+    """The node has an id, an authority or a cluster that the command would make it lose."""
 
     code: ClassVar[str] = "trust.lived"
 

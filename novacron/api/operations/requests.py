@@ -1,4 +1,4 @@
-"""What can be asked of a node itself: one record for each request.
+"""Request records of the operations on the node itself.
 
 A field that a route names in its path has the path's name. Annotations are objects, not strings:
 Pydantic would compile each.
@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from novacron.dwcp.amst.transfers import options
-from novacron.security.access.token_record import LONGEST_TTL, NAME
+from novacron.security.access.token_policy import LONGEST_TTL, NAME
 
 
 class Request(BaseModel):
