@@ -15,10 +15,10 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import client_for
-from novacron.cli.following import FAILED, Task, Work
 from novacron.cli.progress import size, span
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, pairs, print_answer, table
+from novacron.cli.task_progress import FAILED, Task, Work
 from novacron.cli.times import clock, coming
 
 

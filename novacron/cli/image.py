@@ -20,10 +20,10 @@ from novacron.cli.actions import (
 )
 from novacron.cli.client import client_for
 from novacron.cli.failure import print_error
-from novacron.cli.following import FAILED, Task, Work
 from novacron.cli.progress import size
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.tables import as_json, cell, pairs, table
+from novacron.cli.task_progress import FAILED, Task, Work
 from novacron.cli.uploading import upload_image
 from novacron.cli.vm.arguments import name, read_file
 from novacron.cli.vm.show import readable

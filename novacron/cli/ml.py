@@ -15,9 +15,9 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import client_for
-from novacron.cli.following import Task, Work
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, pairs, table
+from novacron.cli.task_progress import Task, Work
 
 
 def register(subparsers: Subparsers) -> None:

@@ -8,10 +8,10 @@ from typing import Any
 
 from novacron.cli.actions import add_asking_options, add_node_action, add_task_options
 from novacron.cli.client import client_for
-from novacron.cli.following import Task, Work
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
+from novacron.cli.task_progress import Task, Work
 
 
 def register(subparsers: Subparsers) -> None:

@@ -13,10 +13,10 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import client_for
-from novacron.cli.following import Task, Work
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import cell, print_answer, table
+from novacron.cli.task_progress import Task, Work
 from novacron.cli.times import ago, clock
 from novacron.cli.vm.arguments import name
 

@@ -16,10 +16,10 @@ from novacron.cli.actions import (
 )
 from novacron.cli.client import NodeClient, NodeLacksError, client_for
 from novacron.cli.failure import print_error
-from novacron.cli.following import ENDED, FAILED, SHORT_ID, Task, Work, failure, title, words
 from novacron.cli.progress import seconds
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, table
+from novacron.cli.task_progress import ENDED, FAILED, SHORT_ID, Task, Work, failure, title, words
 from novacron.cli.times import clock
 from novacron.errors import ApiError
 

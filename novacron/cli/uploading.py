@@ -13,9 +13,9 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from novacron.cli.advance import Advance
-from novacron.cli.following import Task, Work, failure
 from novacron.cli.progress import size
 from novacron.cli.stored import ArgumentError
+from novacron.cli.task_progress import Task, Work, failure
 
 BLOCK = 1024 * 1024
 _LONGEST_NAME = 63

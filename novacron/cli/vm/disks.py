@@ -14,10 +14,10 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import NodeClient
-from novacron.cli.following import Work
 from novacron.cli.progress import size
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.tables import cell
+from novacron.cli.task_progress import Work
 from novacron.cli.vm.arguments import name
 
 

@@ -8,10 +8,10 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, add_task_options, part
 from novacron.cli.client import client_for
-from novacron.cli.following import FAILED, Work
 from novacron.cli.progress import seconds, size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
+from novacron.cli.task_progress import FAILED, Work
 from novacron.cli.vm.migrate import moved
 
 _FAR = 1e5

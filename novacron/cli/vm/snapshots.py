@@ -6,10 +6,10 @@ import argparse
 
 from novacron.cli.actions import add_node_action, add_task_options, part
 from novacron.cli.client import NodeRefusedError, client_for
-from novacron.cli.following import Work
 from novacron.cli.progress import size
 from novacron.cli.stored import Subparsers
 from novacron.cli.tables import as_json, cell, table
+from novacron.cli.task_progress import Work
 from novacron.cli.times import clock
 from novacron.cli.vm.arguments import name
 

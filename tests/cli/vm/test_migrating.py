@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from novacron.cli.following import words
+from novacron.cli.task_progress import words
 from novacron.cli.vm.migrate import moved
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
