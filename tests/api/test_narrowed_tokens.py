@@ -105,7 +105,7 @@ async def test_it_starts_transfers_of_its_own_tenant_alone(node: Node, inside: P
         for tenant, status in (("acme", 201), ("other", 403), (None, 403)):
             body = request(paths=[f"{inside}/a"], tenant=tenant)
             assert (await client.post("/api/v1/transfers", json=body)).status_code == status
-    assert [started.tenant for started in requests(node)] == ["acme"]
+    assert [options.tenant for _, _, options, _ in requests(node)] == ["acme"]
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.ADMIN])
@@ -126,7 +126,7 @@ async def test_it_moves_files_of_its_own_directory_alone(
             ):
                 answer = await client.post("/api/v1/transfers", json=body)
                 assert (path, answer.status_code) == (path, status)
-    assert not any(started.anywhere for started in requests(node))
+    assert not any(anywhere for *_, anywhere in requests(node))
 
 
 async def test_one_narrowed_to_directories_stays_in_those_for_transfers_whatever_its_role(
