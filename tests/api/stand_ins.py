@@ -159,6 +159,7 @@ class EnvironmentStandIn:
 class NamedStandIn:
     def __init__(self, name: str) -> None:
         self.name = name
+        self.store = self
 
     def watch(self, listener: Any) -> None:
         """As a cache does; nothing ever changes."""
