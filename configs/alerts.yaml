@@ -1,6 +1,6 @@
 # Prometheus alert rules for NovaCron nodes. Load with rule_files in prometheus.yml; check with
 # `promtool check rules alerts.yaml`. The job of the scrape configuration must be called novacron.
-# Each node evaluates these rules as well: docs/guide/alerts.md.
+# Each node evaluates these rules as well: docs/guide/monitoring.md.
 groups:
   - name: novacron-node
     rules:

@@ -83,7 +83,7 @@ def list_anchors(args: argparse.Namespace) -> int:
         print(f"{len(entries) - SHOWN} older ones are left out; --json prints them.")
     if not answer["append_only"]:
         print(
-            "The database lets the nodes change and remove anchors: see docs/guide/security.md for the "
+            "The database lets the nodes change and remove anchors: see docs/guide/audit.md for the "
             "rights that keep them from it."
         )
     return 0

@@ -399,7 +399,7 @@ def test_a_clean_stop_leaves_nothing_to_recover(tmp_path: Path) -> None:
 
 
 def test_with_checkpoint_and_journal_moved_away_nothing_is_owed(tmp_path: Path) -> None:
-    """The last resort of docs/runbook/cannot-be-undone.md."""
+    """The last resort of docs/runbook/README.md, "After a crash"."""
     root = tmp_path / "root"
     prepare(root, ())
     disk = record(root, 1)

@@ -1,7 +1,7 @@
 """What an operator is told when a boot goes wrong, for every cause we know how to provoke.
 
 Real nodes, real causes. Each case holds the exit code, the words on the terminal and the words in
-the report to what docs/guide/failures.md promises: what failed, why, what to do, which key. Needs
+the report to what docs/runbook/README.md promises: what failed, why, what to do, which key. Needs
 root, as CI has it: file systems are mounted and one user is told from another.
 """
 

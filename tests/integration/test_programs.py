@@ -20,10 +20,10 @@ from tests.api.routes import OPERATIONS
 def test_the_program_of_the_guide_works_by_rest_grpc_and_websocket(
     repository: Path, tmp_path: Path
 ) -> None:
-    page = (repository / "docs/guide/programs.md").read_text()
+    page = (repository / "docs/guide/api.md").read_text()
     [preparation] = re.findall(r"```sh\n(.*?)```", page, re.S)
     programs = re.findall(r"```python\n(.*?)```", page, re.S)
-    names = ["rest", "grpc", "websocket"]
+    names = ["rest", "websocket", "grpc"]
     with Boot(tmp_path / "data") as node:
         address, token = node.address("rest"), admin_token(node.data_dir)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"

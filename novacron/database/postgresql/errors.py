@@ -253,7 +253,7 @@ def _map_condition(code: str, why: str, where: str) -> DatabaseError:
             why=why,
             remedy="make the role the owner of the database: ALTER DATABASE … OWNER TO …; or, where the "
             "owner is to be another role, have it run what changes tables (novacron database migrate), "
-            "see docs/guide/security.md",
+            "see docs/guide/audit.md",
             key="database.postgresql.user",
         )
     if code == "3F000":

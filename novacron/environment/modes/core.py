@@ -5,7 +5,7 @@ rises over a tenth to either side (:data:`BAND`): a round trip of 50.1 ms is no 
 of 49.9 ms, and where the score jumps no hysteresis below the jump can keep the mode from flapping. What
 was not measured takes no part: it counts neither for nor against.
 
-``docs/guide/modes.md`` explains this to operators.
+``docs/guide/network.md`` explains this to operators.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from tests.servers import Cluster
 
 NODES = "novacron_nodes"
 """The role of the nodes here: in the tests' server novacron is the superuser."""
-GUIDE = REPOSITORY / "docs" / "guide" / "security.md"
+GUIDE = REPOSITORY / "docs" / "guide" / "audit.md"
 
 
 class Machine:

@@ -111,6 +111,6 @@ class AnchorList(Answer):
 class AuditPage(Answer):
     """Records of the audit log, newest first."""
 
-    records: list[Object] = Field(description="`docs/reference/audit-log.md` has their members.")
+    records: list[Object] = Field(description="`docs/guide/audit.md` has their members.")
     next: int | None = Field(description="What to give as `before`; null: there are no older ones.")
     damaged: int = Field(description="Lines that were left out because they fail their own hash.")
