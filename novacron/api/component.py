@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
+from novacron.address import is_loopback, split_address
 from novacron.api.rest.gate import Gate
 from novacron.api.rest.probes import Front
 from novacron.api.rest.router import Router
-from novacron.api.services import Services
-from novacron.boot.report_store import ReportStore
 from novacron.cache import Cache
 from novacron.cluster.state.component import State
 from novacron.cluster.trust import Trust
 from novacron.component import (
+    Component,
     Criticality,
     Health,
     HealthDepth,
@@ -29,20 +29,20 @@ from novacron.component import (
     Phase,
     ReloadableComponent,
 )
-from novacron.config import LoadedConfiguration
+from novacron.config.component import Configuration
 from novacron.config.schema import ApiSettings
 from novacron.data_directory import DataDirectory
 from novacron.database import Database
 from novacron.dwcp import Dwcp
 from novacron.environment import Environment, Identity
-from novacron.environment.listening import open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, open_listening
 from novacron.errors import DatabaseError
 from novacron.http import HttpServer, Limits
 from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.rates import Buckets
+from novacron.record import Record
 from novacron.security import Security
 
 if TYPE_CHECKING:
@@ -56,6 +56,28 @@ STREAMS = 100
 
 PROBE_TIMEOUT = 0.5
 """Seconds for the deep check's connection to ourselves; half of what the check may take."""
+
+
+class Services(Record):
+    """The parts of the node that the handlers work with."""
+
+    node: NodeView
+    identity: Identity
+    security: Security
+    database: Database
+    cache: Cache | None
+    network: Network | None
+    trust: Trust | None
+    dwcp: Dwcp | None
+    environment: Environment
+    configuration: Configuration
+    directory: DataDirectory
+    api: Component
+    cluster_tokens: ClusterTokens | None = None
+    """None: the nodes share no database."""
+    orchestration: Orchestration | None = None
+    state: State | None = None
+    monitoring: Monitoring | None = None
 
 
 class Api(ReloadableComponent, ObservableComponent):
@@ -78,7 +100,7 @@ class Api(ReloadableComponent, ObservableComponent):
         dwcp: Dwcp | None,
         environment: Environment,
         identity: Identity,
-        configuration: LoadedConfiguration,
+        configuration: Configuration,
         settings: ApiSettings,
         directory: DataDirectory,
         node: NodeView,
@@ -100,7 +122,7 @@ class Api(ReloadableComponent, ObservableComponent):
             dwcp=dwcp,
             environment=environment,
             configuration=configuration,
-            reports=ReportStore(directory),
+            directory=directory,
             api=self,
             cluster_tokens=_cluster_tokens(database, cache, configuration),
             orchestration=orchestration,
@@ -118,7 +140,7 @@ class Api(ReloadableComponent, ObservableComponent):
 
         Raises:
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: see
-            :func:`~novacron.environment.listening.open_listening`.
+            :func:`~novacron.environment.ports.open_listening`.
           PolicyError: an operation declares no role; the release is broken.
         """
         settings = self._settings
@@ -154,9 +176,11 @@ class Api(ReloadableComponent, ObservableComponent):
             except DatabaseError:
                 # Waits for space on the disk, and says so itself.
                 await trio.sleep(LOOK_AGAIN)
-        from novacron.api.answering import Answering
+        from novacron.api.forwarded import ForwardedCalls
 
-        Answering(gate.router.operations, gate.streams, self._security.audit, orchestration.peers)
+        ForwardedCalls(
+            gate.router.operations, gate.streams, self._security.audit, orchestration.peers
+        )
 
     async def reload(self, settings: ApiSettings) -> None:
         self._settings = settings
@@ -192,7 +216,7 @@ class Api(ReloadableComponent, ObservableComponent):
     @property
     def _encrypted(self) -> bool:
         if self._settings.tls == "auto":
-            return not _is_loopback(self._settings.listen_address)
+            return not is_loopback(self._settings.listen_address)
         return self._settings.tls == "on"
 
     def _tls(self) -> ssl.SSLContext | None:
@@ -204,10 +228,9 @@ class Api(ReloadableComponent, ObservableComponent):
         return context
 
     async def _accepts(self) -> bool:
-        host, _, port = self._address.rpartition(":")
         with trio.move_on_after(PROBE_TIMEOUT):
             try:
-                stream = await trio.open_tcp_stream(host.strip("[]"), int(port))
+                stream = await trio.open_tcp_stream(*split_address(self._address))
             except OSError:
                 return False
             await stream.aclose()
@@ -215,16 +238,14 @@ class Api(ReloadableComponent, ObservableComponent):
         return False
 
 
-def _is_loopback(address: str) -> bool:
-    return address.startswith("127.") or address in ("::1", "localhost")
-
-
 def _cluster_tokens(
-    database: Database, cache: Cache | None, configuration: LoadedConfiguration
+    database: Database, cache: Cache | None, configuration: Configuration
 ) -> ClusterTokens | None:
-    settings = configuration.settings
+    settings = configuration.loaded.settings
     if settings.database.engine != "postgresql":
         return None
     from novacron.cluster.tokens import ClusterTokens
 
-    return ClusterTokens(database, cache, settings.security.cluster_token_seconds)
+    return ClusterTokens(
+        database, cache.store if cache else None, settings.security.cluster_token_seconds
+    )

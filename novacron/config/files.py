@@ -10,16 +10,7 @@ from novacron.config import documents
 from novacron.config.documents import MAX_FILE_BYTES, DocumentError, Node
 from novacron.config.errors import ConfigUnreadableError, Problem
 from novacron.config.provenance import Source
-from novacron.record import Record
 from novacron.text import decode
-
-
-class Document(Record):
-    root: Node | None
-    """None when it could not be parsed; the problem is noted."""
-    digest: str
-    """SHA-256 of the file's bytes, in hexadecimal."""
-    text: str
 
 
 def read_bytes(path: Path) -> bytes:
@@ -69,28 +60,16 @@ def digest_of_file(path: Path) -> str:
     return hashlib.sha256(read_bytes(path)).hexdigest()
 
 
-def read_document(path: Path, problems: list[Problem]) -> Document:
-    """Read and parse *path*: JSON when its name ends so, YAML otherwise.
-
-    Raises:
-      ConfigUnreadableError: as :func:`read_bytes`; a mistake inside goes to *problems*.
-    """
-    data = read_bytes(path)
-    digest = hashlib.sha256(data).hexdigest()
+def parse_file(path: Path, data: bytes) -> Node | Problem:
+    """The tree of the file *path*, which holds *data*: JSON when its name ends so, YAML otherwise."""
     source = Source("file", str(path))
     try:
         # What is copied from a web page has blanks in it that only look like some.
         text = decode(data).replace("\N{NO-BREAK SPACE}", " ")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        problems.append(
-            Problem(
-                "",
-                source._replace(line=line),
-                "the file is neither UTF-8 nor UTF-16; save it as UTF-8",
-            )
-        )
-        return Document(None, digest, "")
+        message = "the file is neither UTF-8 nor UTF-16; save it as UTF-8"
+        return Problem("", source._replace(line=line), message)
     try:
         root = _parse(path, text)
         if not isinstance(root.value, dict | None) and _other_format(text):
@@ -98,24 +77,20 @@ def read_document(path: Path, problems: list[Problem]) -> Document:
     except DocumentError as error:
         if other := _other_format(text):
             message = f"this is {other}, and a configuration is YAML or JSON; write it like this:"
-            problems.append(Problem("", source, message, excerpt="    api:\n      port: 7400"))
-            return Document(None, digest, text)
+            return Problem("", source, message, excerpt="    api:\n      port: 7400")
         kind = "JSON" if path.suffix.lower() == ".json" else "YAML"
         place = f" (line {error.line}, column {error.column})" if error.line else ""
-        problems.append(
-            Problem(
-                "",
-                source._replace(line=error.line, column=error.column),
-                f"{kind}: {error.message}{place}",
-                excerpt=documents.excerpt(text, error.line, error.column),
-            )
+        return Problem(
+            "",
+            source._replace(line=error.line, column=error.column),
+            f"{kind}: {error.message}{place}",
+            excerpt=documents.excerpt(text, error.line, error.column),
         )
-        return Document(None, digest, text)
-    return Document(root, digest, text)
+    return root
 
 
 def _other_format(text: str) -> str:
-    """What a file that is neither YAML nor JSON is, by its first line that says something."""
+    """Guess the format of a file that is neither YAML nor JSON from its first significant line."""
     lines = (line.strip() for line in text.splitlines())
     first = next((line for line in lines if line and line[0] not in "#;"), "")
     if re.fullmatch(r"\[+[\w.\"' -]+\]+\s*([#;].*)?", first) or re.match(r"[\w.\"'-]+\s+=", first):

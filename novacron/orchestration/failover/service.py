@@ -10,15 +10,15 @@ import trio
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.environment.machine import Machine as Host
-from novacron.environment.probes import virtualisation
+from novacron.environment.probes.system import virtualisation
 from novacron.orchestration.failover.engine import Failover
-from novacron.orchestration.failover.fitness import unfenced
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.machines.survival import unfenced
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.replication.service import Replication
-from novacron.orchestration.tasks import Task
+from novacron.orchestration.tasks.queue import Task
 from novacron.vm.description import Machine
 from novacron.vm.errors import VmUnavailableError
 
@@ -62,7 +62,7 @@ class FailoverService:
         """From here on no machine starts here that another node may have. Raises DatabaseError."""
         await self._hosted.open()
         await self._replication.open()
-        self._hypervisor = (await trio.to_thread.run_sync(virtualisation.ask, Host()))["kind"]
+        self._hypervisor = (await trio.to_thread.run_sync(virtualisation, Host()))["kind"]
         self._parts.power.deadline = self._deadline
         self._parts.tasks.before = self._before
         self._parts.agent.settled = self._settled
@@ -126,7 +126,8 @@ class FailoverService:
                 await self._engine.shared(machine.id, machine.name)
 
     async def _before(self, task: Task) -> None:
-        """What changes a machine has it for itself: another node would start it from half of the change."""
+        """A task that changes a machine has exclusive use of it: another node would start it from half
+        of the change."""
         for id in task.holds:
             await self._replication.give_way(id)
             if id in self._hosted.marked():
@@ -150,7 +151,7 @@ class FailoverService:
         return self._engine.why_not() or self._engine.exposed(machine.id)
 
     def limits(self) -> JsonObject:
-        """What this host's fence cannot do, if any machine here depends on it."""
+        """The limits of this host's fence, if any machine here depends on it."""
         if all(one.on_node_loss == "wait" for one in self._parts.inventory.machines.values()):
             return {}
         return {"not_fenced_against": unfenced(self._hypervisor)}

@@ -1,4 +1,4 @@
-"""What this node tells the others of its host and its machines."""
+"""This node's report about its host and machines."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 from novacron import __version__
 from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
-from novacron.environment.probes import interfaces
+from novacron.environment.probes.network import fastest_bps, interfaces
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.neighbours import is_meant
 from novacron.orchestration.hosts.status import (
@@ -21,9 +21,9 @@ from novacron.orchestration.hosts.status import (
     Processor,
     processor,
 )
-from novacron.orchestration.moving.peers import Node, Peers
 from novacron.orchestration.parts import Parts
-from novacron.vm.pools import Pool
+from novacron.orchestration.peers import Node, Peers
+from novacron.vm.storage.pools import Pool
 
 POOL_PATIENCE: Final = 0.2
 """Seconds for a pool to say how full it is; past it what it said last is told. A network file system
@@ -55,7 +55,8 @@ class OwnHost:
         self._spaces: dict[str, PoolSpace] = {}
 
     async def tell(self, asked: JsonObject) -> JsonObject:
-        """What another node has *asked* for, see :meth:`~novacron.orchestration.hosts.neighbours.Neighbours.look`."""
+        """Answer another node's question; see
+        :meth:`~novacron.orchestration.hosts.neighbours.Neighbours.look`."""
         machines = self._parts.machines.list
         if "find" in asked:
             return {"vms": [vm for vm in machines() if is_meant(str(asked["find"]), vm)]}
@@ -69,8 +70,8 @@ class OwnHost:
         parts = self._parts
         if self._processor is None:
             self._processor = processor(await trio.to_thread.run_sync(_CPUINFO.read_text))
-            found = await trio.to_thread.run_sync(interfaces.ask, Host())
-            self._network_bps = interfaces.fastest_bps(found) or 0
+            found = await trio.to_thread.run_sync(interfaces, Host())
+            self._network_bps = fastest_bps(found) or 0
         with trio.move_on_after(POOL_PATIENCE):
             async with trio.open_nursery() as nursery:
                 for pool in parts.pools.all():

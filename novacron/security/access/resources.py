@@ -1,4 +1,4 @@
-"""What a caller's role can be narrowed to: patterns ``kind:name`` that name tenants and directories. Pure.
+"""Patterns ``kind:name`` that narrow a token to some tenants and directories.
 
 A pattern names one resource, everything below a directory, or with ``*`` at its end whatever begins
 so; ``*`` alone is everything.
@@ -13,15 +13,15 @@ from collections.abc import Iterable, Sequence
 from novacron.security.errors import TokenInvalidError
 
 EVERYTHING: tuple[str, ...] = ("*",)
-"""Of a caller that is not narrowed."""
+"""The patterns of a caller that is not narrowed."""
 MOST_PATTERNS = 32
-"""Of one token. Each is compared with each resource of a call; more is a sign that a group is missing."""
+"""Patterns per token. Each is compared with each resource of a call; more is a sign that a group is missing."""
 LONGEST_PATTERN = 512
 
 _TENANT = re.compile(r"[A-Za-z0-9._-]{1,64}|[A-Za-z0-9._-]{0,63}\*")
 
 KINDS = ("tenant", "directory")
-"""What can be named, and is asked about by :func:`novacron.security.access.policy.decide`."""
+"""The kinds of resource that a token can be narrowed to."""
 
 
 def tenant(name: str) -> str:
