@@ -11,6 +11,7 @@ import httpx
 import pytest
 import trio
 
+from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node
@@ -23,8 +24,8 @@ FULL_ID = "ab54" + "0" * 28
 def inside(node: Node) -> Path:
     assert node.dwcp is not None
     first, second = node.dwcp.known
-    first.tenant, first.paths = "acme", [f"{node.dwcp.directory}/acme/a"]
-    second.tenant, second.paths = "other", [f"{node.dwcp.directory}/other/b"]
+    first.tenant, first.options = "acme", TransferOptions([f"{node.dwcp.directory}/acme/a"], "")
+    second.tenant, second.options = "other", TransferOptions([f"{node.dwcp.directory}/other/b"], "")
     return node.dwcp.directory
 
 
