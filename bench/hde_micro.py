@@ -35,6 +35,33 @@ _WARM_UP = 1
 _ROUND_NS = 20_000_000
 
 
+class Codec:
+    """The engine's compression, called from Python."""
+
+    def __init__(self) -> None:
+        self._c = c = native()
+        opened = c.result("struct nc_codec *", "cannot open a codec", c.lib.nc_codec_open)
+        self.pointer = c.ffi.gc(opened, c.lib.nc_codec_close)
+
+    def encode(
+        self, name: str, content: bytes, *, level: int = 3, capacity: int | None = None
+    ) -> bytes | None:
+        """None where it takes more than *capacity* bytes; by default, where it does not shrink."""
+        c, number = self._c, hde.CODECS.index(name)
+        out = bytearray(max(len(content) - 1, 0) if capacity is None else capacity)
+        buffers = content, len(content), c.ffi.from_buffer(out), len(out)
+        size = c.result(
+            "size_t", "cannot encode", c.lib.nc_codec_encode, self.pointer, number, level, *buffers
+        )
+        return bytes(memoryview(out)[:size]) or None
+
+    def decode(self, name: str, coded: bytes, size: int) -> bytearray:
+        c, number, out = self._c, hde.CODECS.index(name), bytearray(size)
+        buffers = bytes(coded), len(coded), c.ffi.from_buffer(out), size
+        c.call("cannot decode", c.lib.nc_codec_decode, self.pointer, number, *buffers)
+        return out
+
+
 class _Buffers:
     """Memory that stays, and what is called on each chunk of it."""
 
@@ -44,7 +71,7 @@ class _Buffers:
         self.ffi = loaded.ffi
         self.size = size
         self.chunk = min(size, CHUNK_BYTES)
-        self.error = loaded.new_error()
+        self.error = loaded.ffi.new("struct nc_err *")
         self.memory: list[bytearray] = []
 
     def take(self, content: bytes | None = None, size: int | None = None) -> Pointer:
@@ -179,9 +206,7 @@ def _sources() -> bytes:
     return bytes(found) * (CODED_BYTES // len(found) + 1)
 
 
-def _coded(
-    codec: hde.Codec, name: str, level: int, content: bytes
-) -> tuple[_Subject, _Subject, float]:
+def _coded(codec: Codec, name: str, level: int, content: bytes) -> tuple[_Subject, _Subject, float]:
     chunks = [content[at : at + CHUNK_BYTES] for at in range(0, CODED_BYTES, CHUNK_BYTES)]
     coded = [codec.encode(name, chunk, level=level, capacity=2 * CHUNK_BYTES) for chunk in chunks]
     made = [chunk for chunk in coded if chunk is not None]
@@ -198,7 +223,7 @@ def _coded(
     return encoder, decoder, CODED_BYTES / sum(map(len, made))
 
 
-def _prepared(codec: hde.Codec) -> Iterator[tuple[str, str, _Subject, float | None]]:
+def _prepared(codec: Codec) -> Iterator[tuple[str, str, _Subject, float | None]]:
     for place, size in SIZES.items():
         yield "copy", place, _copies(_Buffers(size)), None
         yield "zero", place, _zeros(_Buffers(size)), None
@@ -235,15 +260,14 @@ def measure(rounds: int = 5) -> dict[str, Any]:
         "versions": {name: hde.version(name) for name in hde.CODECS[1:]},
         "rates": {},
     }
-    with hde.Codec() as codec:
-        # One subject after the other, not in turn: 64 MiB each would be a gigabyte and more at once.
-        for name, where, subject, ratio in _prepared(codec):
-            interleaved([subject], rounds, warm_up=_WARM_UP)
-            figures = subject.figures()
-            if ratio is not None:
-                figures["ratio"] = round(ratio, 2)
-            result["rates"].setdefault(name, {})[where] = figures
-            say(".")
+    # One subject after the other, not in turn: 64 MiB each would be a gigabyte and more at once.
+    for name, where, subject, ratio in _prepared(Codec()):
+        interleaved([subject], rounds, warm_up=_WARM_UP)
+        figures = subject.figures()
+        if ratio is not None:
+            figures["ratio"] = round(ratio, 2)
+        result["rates"].setdefault(name, {})[where] = figures
+        say(".")
     say("\n")
     return result
 

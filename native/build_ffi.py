@@ -1,10 +1,10 @@
 """Builds ``novacron._native._nc``, the C extension, with cffi in API mode.
 
-The declarations of ``cdef/`` are checked against the headers of ``include/`` by the compiler, so a
-prototype that drifts fails the build. Imports nothing of the package: setuptools runs this file
-before the package can be imported.
+Python sees what the headers of ``include/`` declare. Imports nothing of the package: setuptools runs
+this file before the package can be imported.
 """
 
+import re
 from pathlib import Path
 
 from cffi import FFI
@@ -31,9 +31,22 @@ FLAGS = [
 
 HERE = Path(__file__).resolve().parent
 
+
+def declarations(header: str) -> str:
+    """A header in the form that cffi reads, which has no preprocessor."""
+    for pattern, replacement in (
+        (r"(?s)/\*.*?\*/|\\\n", ""),  # comments, continued lines
+        (r"(?s)#ifndef NC_HIDE_FROM_PYTHON.*?#endif", ""),
+        (r"(?m)^#(?!define \w+ +\S).*", ""),  # every directive but constants
+        (r"(?m)^(#define \w+) +(?! |\d+ *$).*", r"\1 ..."),  # the compiler evaluates expressions
+    ):
+        header = re.sub(pattern, replacement, header)
+    return header
+
+
 ffibuilder = FFI()
 for module in MODULES:
-    ffibuilder.cdef((HERE / "cdef" / f"{module}.h").read_text(encoding="utf-8"))
+    ffibuilder.cdef(declarations((HERE / "include" / f"nc_{module}.h").read_text(encoding="utf-8")))
 ffibuilder.set_source(
     "novacron._native._nc",
     "".join(f'#include "nc_{module}.h"\n' for module in MODULES),
@@ -42,7 +55,7 @@ ffibuilder.set_source(
     include_dirs=["native/include"],
     depends=sorted(
         f"native/{path.relative_to(HERE)}"
-        for path in [*HERE.glob("include/*.h"), *HERE.glob("src/*.h"), *HERE.glob("cdef/*.h")]
+        for path in [*HERE.glob("include/*.h"), *HERE.glob("src/*.h")]
     ),
     # dlopen lives in libdl before glibc 2.34; with newer ones the flag is a no-op.
     libraries=["dl", "m"],

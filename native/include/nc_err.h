@@ -17,12 +17,14 @@
     X(CLOSED, "closed")                                                                            \
     X(TIMEOUT, "no answer in time")
 
+#ifndef NC_HIDE_FROM_PYTHON /* build_ffi.py skips such blocks, which cffi cannot parse */
 enum nc_err_code {
 #define X(name, text) NC_ERR_##name,
     NC_ERR_TABLE(X)
 #undef X
         NC_ERR_MAX
 };
+#endif
 
 #define NC_ERR_REASON_BYTES 160
 
@@ -42,9 +44,11 @@ int nc_err_count(void);
 const char *nc_err_name(int code);
 const char *nc_err_text(int code);
 
+#ifndef NC_HIDE_FROM_PYTHON
 /* Fills *err (which may be NULL) and returns code, so that a caller can write
  * `return nc_err_set(err, ...)`. Too long a reason is cut, never refused. */
 int nc_err_set(struct nc_err *err, enum nc_err_code code, int os_errno, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
+#endif
 
 #endif

@@ -4,7 +4,8 @@
  * The sender reads the stream and sends batches of instructions; the receiver writes pages to the
  * shared memory that the waiting QEMU runs on, and gives it the rest of the stream. What is not
  * known of the stream is passed through, with all that follows: savings rest on understanding it,
- * the result does not.
+ * the result does not. Nothing is encrypted here: the batches go into a byte stream of a link,
+ * which nc_amst_encryption.c encrypts.
  *
  * A batch, numbers big-endian: codec (4, enum nc_codec_id), bytes of the instructions (4), bytes
  * that follow (4), and these, coded. An instruction:

@@ -1,17 +1,10 @@
-/* The frames a stream sends: what is next, read, sealed, and given to the mover. */
-#include <endian.h>
+/* The frames a stream sends: what is next, read, sealed, and given to the transport. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "nc_amst_internal.h"
 #include "nc_crc.h"
-
-static void put32(uint8_t *at, uint32_t value)
-{
-    value = htobe32(value);
-    memcpy(at, &value, sizeof value);
-}
 
 uint8_t *nc_stream_area(struct nc_stream *stream)
 {
@@ -26,45 +19,6 @@ void nc_stream_area_back(struct nc_stream *stream)
         return; /* the next frame takes the slot, or the channel's end */
     nc_slab_give(stream->thread, stream->out.slab);
     stream->out.slab = NULL;
-}
-
-int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area,
-                   const uint8_t *content, size_t size, const uint8_t *tail, size_t tail_size)
-{
-    struct nc_direction *sending = &stream->sending;
-    size_t total = NC_FRAME_HEADER_BYTES + size + tail_size;
-    uint8_t *payload = area + NC_FRAME_HEADER_BYTES;
-
-    frame->stream = stream->id;
-    frame->epoch = sending->epoch;
-    frame->sequence = sending->sequence;
-    frame->wire_size = (uint32_t)(size + tail_size);
-    nc_frame_write(frame, stream->link->seed, area);
-    if (stream->link->options.encrypt != 0) {
-        if (nc_aead_seal_with(sending->aead, frame->sequence, area, NC_FRAME_HEADER_BYTES, content,
-                              size, tail, tail_size, payload, payload + size + tail_size,
-                              NULL) != NC_ERR_OK) {
-            nc_stream_break(stream, NC_ERR_SYSTEM, EIO);
-            return NC_ERR_SYSTEM;
-        }
-        total += NC_CRYPTO_TAG_BYTES;
-    } else {
-        if (content != payload)
-            memcpy(payload, content, size);
-        if (tail_size > 0)
-            memcpy(payload + size, tail, tail_size);
-        if (nc_frame_trailer_bytes(frame, 0) != 0) {
-            put32(payload + size + tail_size,
-                  nc_crc32(stream->link->seed, payload, size + tail_size));
-            total += NC_FRAME_CHECKSUM_BYTES;
-        }
-    }
-    sending->sequence++;
-    sending->bytes += total;
-    stream->out.part[0] = (struct iovec){.iov_base = area, .iov_len = total};
-    stream->out.parts = 1;
-    stream->out.active = true;
-    return NC_ERR_OK;
 }
 
 /* The payload lies behind the header's place in `area`. */

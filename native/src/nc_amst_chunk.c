@@ -7,12 +7,6 @@
 #include "nc_amst_internal.h"
 #include "nc_crc.h"
 
-static void put32(uint8_t *at, uint32_t value)
-{
-    value = htobe32(value);
-    memcpy(at, &value, sizeof value);
-}
-
 /* The content stays where it is: header, content and checksum go out as three pieces. */
 static void send_in_place(struct nc_stream *stream, struct nc_frame *frame, const uint8_t *content,
                           size_t size, uint32_t checksum)

@@ -1,6 +1,5 @@
 /* What a chunk was before it was encoded. Every size is known before anything is decoded: what
  * comes out is at most the content that was agreed on, in areas that are there already. */
-#include <endian.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -8,14 +7,6 @@
 #include "nc_codec.h"
 #include "nc_crc.h"
 #include "nc_delta.h"
-
-static uint32_t get32(const uint8_t *at)
-{
-    uint32_t value;
-
-    memcpy(&value, at, sizeof value);
-    return be32toh(value);
-}
 
 static int undo_codec(struct nc_desk *desk, const struct nc_frame *frame, const uint8_t *coded,
                       size_t coded_size, size_t size, enum nc_work_area where,

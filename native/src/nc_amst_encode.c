@@ -1,7 +1,6 @@
 /* How a chunk is encoded: zeros are found, what differs from a base is taken, and what is left goes
  * through the codec that gets it over soonest. Each step but the first may turn out not to pay, and
  * then the chunk is sent as it is. */
-#include <endian.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -37,12 +36,6 @@
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns)
 {
     object->coded.cpu_ns[stage] += ns;
-}
-
-static void put32(uint8_t *at, uint32_t value)
-{
-    value = htobe32(value);
-    memcpy(at, &value, sizeof value);
 }
 
 /* --- The CPU that may be used --- */

@@ -14,7 +14,9 @@
 #ifndef NC_AMST_INTERNAL_H
 #define NC_AMST_INTERNAL_H
 
+#include <endian.h>
 #include <pthread.h>
+#include <string.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <sys/types.h>
@@ -373,7 +375,7 @@ int nc_stream_keys(struct nc_stream *stream, struct nc_err *err);
 /* Takes the next sending key where this one has served its time. */
 int nc_stream_rekey(struct nc_stream *stream, struct nc_err *err);
 
-/* movers; own thread only. Send what stream->out holds: 1 all gone, 0 blocked, -1 broken. */
+/* transports; own thread only. Send what stream->out holds: 1 all gone, 0 blocked, -1 broken. */
 int nc_tcp_send(struct nc_stream *stream);
 void nc_tcp_receive(struct nc_stream *stream);
 int nc_tcp_prepare(int fd, struct nc_err *err);
@@ -394,10 +396,27 @@ bool nc_amst_rdma_roomy(struct nc_stream *stream);
 int nc_amst_rdma_send(struct nc_stream *stream);
 void nc_amst_rdma_receive(struct nc_stream *stream);
 
+/* Big-endian, at any alignment. */
+static inline uint32_t get32(const uint8_t *at)
+{
+    uint32_t value;
+
+    memcpy(&value, at, sizeof value);
+    return be32toh(value);
+}
+
+static inline void put32(uint8_t *at, uint32_t value)
+{
+    value = htobe32(value);
+    memcpy(at, &value, sizeof value);
+}
+
 /* frames out: one piece from `area` on, its payload `content` (which may lie there already) and
  * `tail`. Own thread only. */
 int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area,
                    const uint8_t *content, size_t size, const uint8_t *tail, size_t tail_size);
+/* Verifies and decrypts the payload of stream->in.frame in place. */
+int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *payload);
 /* Before a frame of it is sealed, which then has to be sent. False: the object was aborted, and the
  * flight is gone. Link's lock held. */
 bool nc_flight_wanted(struct nc_stream *stream, struct nc_flight *flight);

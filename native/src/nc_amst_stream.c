@@ -1,73 +1,15 @@
-/* A stream's life in its thread: greeting, the frames it makes, the frames it takes. What carries
- * the bytes is a mover's business. */
+/* A stream's life in its thread: greeting, the frames it makes, the frames it takes. nc_amst_tcp.c
+ * and nc_amst_rdma.c carry the bytes. */
 #define _GNU_SOURCE
 
-#include <endian.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/random.h>
 #include <unistd.h>
 
 #include "nc_amst_internal.h"
 #include "nc_crc.h"
 #include "nc_rdma.h"
-
-#define GREETING_PAYLOAD 32
-
-static uint32_t get32(const uint8_t *at)
-{
-    uint32_t value;
-
-    memcpy(&value, at, sizeof value);
-    return be32toh(value);
-}
-
-/* --- Keys --- */
-
-static int open_key(const struct nc_stream *stream, bool sending, uint32_t epoch,
-                    struct nc_aead **ret_aead, struct nc_err *err)
-{
-    const struct nc_amst_link_options *options = &stream->link->options;
-    int direction = (options->initiator != 0) == sending ? 0 : 1;
-    struct nc_frame_key key;
-    int code =
-        nc_frame_key(options->secret, options->context, direction, stream->id, epoch, &key, err);
-
-    if (code == NC_ERR_OK)
-        code = nc_aead_open(key.key, key.iv, sending, ret_aead, err);
-    nc_crypto_wipe(&key, sizeof key);
-    return code;
-}
-
-int nc_stream_keys(struct nc_stream *stream, struct nc_err *err)
-{
-    int code = open_key(stream, true, 0, &stream->sending.aead, err);
-
-    if (code != NC_ERR_OK)
-        return code;
-    return open_key(stream, false, 0, &stream->receiving.aead, err);
-}
-
-/* A key serves for so many frames and bytes, far below what AES-GCM bears; then comes the next. */
-int nc_stream_rekey(struct nc_stream *stream, struct nc_err *err)
-{
-    struct nc_aead *aead;
-    int code;
-
-    if (stream->link->options.encrypt == 0 || (stream->sending.sequence < NC_FRAME_EPOCH_FRAMES &&
-                                               stream->sending.bytes < NC_FRAME_EPOCH_BYTES))
-        return NC_ERR_OK;
-    code = open_key(stream, true, stream->sending.epoch + 1, &aead, err);
-    if (code != NC_ERR_OK)
-        return code;
-    nc_aead_close(stream->sending.aead);
-    stream->sending = (struct nc_direction){.aead = aead, .epoch = stream->sending.epoch + 1};
-    (void)pthread_mutex_lock(&stream->link->lock);
-    stream->link->info.rekeys++;
-    (void)pthread_mutex_unlock(&stream->link->lock);
-    return NC_ERR_OK;
-}
 
 /* --- Life --- */
 
@@ -130,43 +72,6 @@ void nc_stream_start(struct nc_stream *stream)
     stream->out.active = true;
     if (!initiator)
         opened(stream);
-}
-
-int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame)
-{
-    struct nc_frame frame = {.type = type, .stream = stream->id, .wire_size = GREETING_PAYLOAD};
-    uint8_t *payload = ret_frame + NC_FRAME_HEADER_BYTES;
-
-    memcpy(payload, stream->link->options.id, 16);
-    if (getrandom(payload + 16, 16, 0) != 16)
-        return NC_ERR_SYSTEM;
-    nc_frame_write(&frame, stream->link->seed, ret_frame);
-    stream->sending.sequence = 1;
-    return nc_aead_seal(stream->sending.aead, 0, ret_frame,
-                        NC_FRAME_HEADER_BYTES + GREETING_PAYLOAD, NULL, 0, NULL,
-                        payload + GREETING_PAYLOAD, NULL);
-}
-
-int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
-                             struct nc_err *err)
-{
-    const uint8_t *payload = bytes + NC_FRAME_HEADER_BYTES;
-    struct nc_frame frame;
-    int code =
-        nc_frame_read(bytes, stream->link->seed, stream->link->options.max_chunk, &frame, err);
-
-    if (code != NC_ERR_OK)
-        return code;
-    if (frame.type != type || frame.stream != stream->id || frame.epoch != 0 ||
-        frame.sequence != 0 || memcmp(payload, stream->link->options.id, 16) != 0)
-        return nc_err_set(err, NC_ERR_DENIED, 0, "the greeting is not of this stream");
-    code =
-        nc_aead_unseal(stream->receiving.aead, 0, bytes, NC_FRAME_HEADER_BYTES + GREETING_PAYLOAD,
-                       NULL, 0, NULL, payload + GREETING_PAYLOAD, NULL);
-    if (code != NC_ERR_OK)
-        return nc_err_set(err, NC_ERR_DENIED, 0, "the greeting does not prove the keys");
-    stream->receiving.sequence = 1;
-    return NC_ERR_OK;
 }
 
 /* --- Frames in --- */
@@ -232,42 +137,6 @@ int nc_stream_expect(struct nc_stream *stream)
     return bad(stream, NC_ERR_PROTOCOL);
 }
 
-/* Proves and opens the payload in place. */
-static int unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *payload)
-{
-    const struct nc_frame *frame = &stream->in.frame;
-    struct nc_direction *receiving = &stream->receiving;
-    struct nc_aead *next = NULL;
-    struct nc_aead *aead = receiving->aead;
-    struct nc_err err;
-
-    if (stream->link->options.encrypt == 0) {
-        if (nc_frame_trailer_bytes(frame, 0) != 0 &&
-            get32(payload + frame->wire_size) !=
-                nc_crc32(stream->link->seed, payload, frame->wire_size))
-            return bad(stream, NC_ERR_INTEGRITY);
-        receiving->sequence++;
-        return NC_ERR_OK;
-    }
-    if (frame->epoch != receiving->epoch) {
-        if (open_key(stream, false, frame->epoch, &next, &err) != NC_ERR_OK)
-            return bad(stream, NC_ERR_SYSTEM);
-        aead = next;
-    }
-    if (nc_aead_unseal(aead, frame->sequence, header, NC_FRAME_HEADER_BYTES, payload,
-                       frame->wire_size, payload, payload + frame->wire_size, NULL) != NC_ERR_OK) {
-        nc_aead_close(next);
-        return bad(stream, NC_ERR_INTEGRITY);
-    }
-    if (next != NULL) {
-        nc_aead_close(receiving->aead);
-        *receiving = (struct nc_direction){.aead = next, .epoch = frame->epoch};
-    }
-    receiving->sequence++;
-    receiving->bytes += NC_FRAME_HEADER_BYTES + frame->wire_size + NC_CRYPTO_TAG_BYTES;
-    return NC_ERR_OK;
-}
-
 static int take_acks(struct nc_stream *stream, const uint8_t *payload)
 {
     size_t count = stream->in.frame.wire_size / NC_FRAME_ACK_BYTES;
@@ -295,7 +164,8 @@ int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *pay
 
     if (frame->type == NC_FRAME_HELLO || frame->type == NC_FRAME_HELLO_ACK) {
         memcpy(greeting, header, NC_FRAME_HEADER_BYTES);
-        memcpy(greeting + NC_FRAME_HEADER_BYTES, payload, GREETING_PAYLOAD + NC_CRYPTO_TAG_BYTES);
+        memcpy(greeting + NC_FRAME_HEADER_BYTES, payload,
+               NC_FRAME_HELLO_PAYLOAD_BYTES + NC_CRYPTO_TAG_BYTES);
         if (nc_stream_check_greeting(stream, greeting, frame->type, NULL) != NC_ERR_OK)
             return bad(stream, NC_ERR_DENIED);
         if (frame->type == NC_FRAME_HELLO)
@@ -304,9 +174,9 @@ int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *pay
             opened(stream);
         return NC_ERR_OK;
     }
-    code = unseal(stream, header, payload);
+    code = nc_stream_unseal(stream, header, payload);
     if (code != NC_ERR_OK)
-        return code;
+        return bad(stream, code);
     switch (frame->type) {
     case NC_FRAME_DATA:
     case NC_FRAME_ZERO:

@@ -1,6 +1,6 @@
-"""Typed wrappers around the C extension; the only importer of the compiled module.
+"""The C extension (``native/``): :mod:`.ffi` loads it, and the other modules wrap one header each.
 
+The transport engine is wrapped where it is used, in :mod:`novacron.dwcp.amst.links.native`.
 Importing this package does not load the compiled module: a node without it must still boot and say
-what is missing. Each call of :func:`novacron._native.ffi.library` may raise
-:class:`~novacron._native.ffi.NativeUnavailableError`.
+what is missing.
 """

@@ -1,4 +1,4 @@
-# The compiled module. What lib offers is typed in ffi.Library.
+# The compiled module. The headers in native/include declare its functions and structs.
 from typing import Any
 
 ffi: Any

@@ -25,10 +25,8 @@ def read() -> Clock:
       NativeError: the module is missing, or the kernel refused (a seccomp filter does that).
     """
     loaded = native()
-    error = loaded.new_error()
     clock = loaded.ffi.new("struct nc_clock *")
-    code = loaded.lib.nc_clock_read(clock, error)
-    loaded.check(code, error, "cannot read the kernel's clock state")
+    loaded.call("cannot read the kernel's clock state", loaded.lib.nc_clock_read, clock)
     return Clock(
         bool(clock.synchronised),
         clock.offset_ns,

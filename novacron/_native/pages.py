@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from novacron._native.ffi import native
+from novacron._native.ffi import native, record_of
 from novacron.record import Record
 
 
@@ -72,8 +72,7 @@ class Pages:
         self._images.read_pages = pages
 
     def counts(self) -> PageCounts:
-        found = self._counts
-        return PageCounts(*(int(getattr(found, name)) for name in PageCounts._fields))
+        return record_of(PageCounts, self._counts)
 
     def send(self, source: int, wire: int, budget: int, limit: int) -> None:
         """From the socket *source*, where QEMU writes, to the socket *wire*. *budget*: most bytes of pages
@@ -83,12 +82,16 @@ class Pages:
           NativeClosedError: the other side went away.
           NativeProtocolError: QEMU's stream contradicts itself.
         """
-        error = self._native.new_error()
         terms = self._native.ffi.new("struct nc_pages_terms *", {"budget": budget, "limit": limit})
-        code = self._native.lib.nc_pages_send(
-            source, wire, terms, self._images, self._counts, error
+        self._native.call(
+            "cannot send the memory of a guest",
+            self._native.lib.nc_pages_send,
+            source,
+            wire,
+            terms,
+            self._images,
+            self._counts,
         )
-        self._native.check(code, error, "cannot send the memory of a guest")
 
     def receive(self, wire: int, target: int, memory: Any) -> None:
         """From the socket *wire* into *memory*, all of the guest's, and to the socket *target*, where the
@@ -98,12 +101,17 @@ class Pages:
           NativeClosedError: the other side went away.
           NativeProtocolError, NativeIntegrityError: what came is no guest's memory.
         """
-        error = self._native.new_error()
         with self._native.ffi.from_buffer(memory) as place:
-            code = self._native.lib.nc_pages_receive(
-                wire, target, place, len(place), self._images, self._counts, error
+            self._native.call(
+                "cannot receive the memory of a guest",
+                self._native.lib.nc_pages_receive,
+                wire,
+                target,
+                place,
+                len(place),
+                self._images,
+                self._counts,
             )
-        self._native.check(code, error, "cannot receive the memory of a guest")
 
 
 def index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
@@ -114,7 +122,12 @@ def index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
       NativeError: the image cannot be read, or the file not written.
     """
     library = native()
-    error = library.new_error()
     numbers = library.ffi.new("uint64_t[]", [number for one in ranges for number in one])
-    code = library.lib.nc_pages_index(server, numbers, len(ranges), file, error)
-    library.check(code, error, "cannot make an index of an image")
+    library.call(
+        "cannot make an index of an image",
+        library.lib.nc_pages_index,
+        server,
+        numbers,
+        len(ranges),
+        file,
+    )

@@ -9,6 +9,7 @@ from novacron._native.ffi import (
     NativeInvalidError,
     NativeNotFoundError,
     native,
+    record_of,
 )
 from novacron.record import Record
 
@@ -64,10 +65,10 @@ def default() -> str:
 def permitted(name: str) -> bool:
     """Whether this process may choose *name* now, found out by choosing it on a spare socket."""
     loaded = native()
-    error = loaded.new_error()
     try:
-        code = loaded.lib.nc_tcp_probe(_encoded(name), error)
-        loaded.check(code, error, f"cannot try congestion control {name!r}")
+        loaded.call(
+            f"cannot try congestion control {name!r}", loaded.lib.nc_tcp_probe, _encoded(name)
+        )
     except (NativeDeniedError, NativeNotFoundError):
         return False
     return True
@@ -82,9 +83,9 @@ def choose(fd: int, name: str) -> None:
       NativeInvalidError: not a TCP socket, or not a name.
     """
     loaded = native()
-    error = loaded.new_error()
-    code = loaded.lib.nc_tcp_set(fd, _encoded(name), error)
-    loaded.check(code, error, f"cannot use congestion control {name!r}")
+    loaded.call(
+        f"cannot use congestion control {name!r}", loaded.lib.nc_tcp_set, fd, _encoded(name)
+    )
 
 
 def chosen(fd: int) -> str:
@@ -94,11 +95,9 @@ def chosen(fd: int) -> str:
       NativeInvalidError: not a TCP socket.
     """
     loaded = native()
-    error = loaded.new_error()
     size = loaded.lib.NC_TCP_NAME_BYTES
     name = loaded.ffi.new("char[]", size)
-    code = loaded.lib.nc_tcp_get(fd, name, size, error)
-    loaded.check(code, error, "cannot read a socket's congestion control")
+    loaded.call("cannot read a socket's congestion control", loaded.lib.nc_tcp_get, fd, name, size)
     return loaded.text(name)
 
 
@@ -109,30 +108,20 @@ def info(fd: int) -> TcpInfo:
       NativeInvalidError: not a TCP socket.
     """
     loaded = native()
-    error = loaded.new_error()
     found = loaded.ffi.new("struct nc_tcp_info *")
-    code = loaded.lib.nc_tcp_info(fd, found, error)
-    loaded.check(code, error, "cannot read what is known of a connection")
-    return TcpInfo(
-        rtt_us=found.rtt_us,
-        rttvar_us=found.rttvar_us,
-        min_rtt_us=found.min_rtt_us,
-        segments_out=found.segments_out,
-        total_retrans=found.total_retrans,
-        needless_retrans=found.needless_retrans,
-        delivered=found.delivered,
-        delivered_ce=found.delivered_ce,
-        ecn=bool(found.ecn),
-        app_limited=bool(found.app_limited),
-        delivery_rate=found.delivery_rate,
-    )
+    loaded.call("cannot read what is known of a connection", loaded.lib.nc_tcp_info, fd, found)
+    return record_of(TcpInfo, found, ecn=bool(found.ecn), app_limited=bool(found.app_limited))
 
 
 def _list(loaded: Native, which: int) -> str:
-    error = loaded.new_error()
     text = loaded.ffi.new("char[]", LIST_BYTES)
-    code = loaded.lib.nc_tcp_list(which, text, LIST_BYTES, error)
-    loaded.check(code, error, "cannot list TCP congestion control algorithms")
+    loaded.call(
+        "cannot list TCP congestion control algorithms",
+        loaded.lib.nc_tcp_list,
+        which,
+        text,
+        LIST_BYTES,
+    )
     return loaded.text(text)
 
 

@@ -46,11 +46,9 @@ def devices(library: str | None = None) -> tuple[RdmaDevice, ...]:
       NativeDeniedError: this process may not look.
     """
     loaded = native()
-    error = loaded.new_error()
     handle = loaded.ffi.new("struct nc_verbs **")
     soname = loaded.ffi.NULL if library is None else library.encode()
-    code = loaded.lib.nc_verbs_open(soname, handle, error)
-    loaded.check(code, error, "there is no RDMA here")
+    loaded.call("there is no RDMA here", loaded.lib.nc_verbs_open, soname, handle)
     verbs = handle[0]
     try:
         return tuple(_device(loaded, verbs, i) for i in range(loaded.lib.nc_verbs_count(verbs)))
@@ -59,10 +57,10 @@ def devices(library: str | None = None) -> tuple[RdmaDevice, ...]:
 
 
 def _device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
-    error = loaded.new_error()
     device = loaded.ffi.new("struct nc_verbs_device *")
-    code = loaded.lib.nc_verbs_device(verbs, index, device, error)
-    loaded.check(code, error, f"cannot describe RDMA device {index}")
+    loaded.call(
+        f"cannot describe RDMA device {index}", loaded.lib.nc_verbs_device, verbs, index, device
+    )
     try:
         ports, reason = _ports(loaded, verbs, index), ""
     except NativeError as exc:
@@ -80,11 +78,17 @@ def _device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
 
 
 def _ports(loaded: Native, verbs: Pointer, index: int) -> tuple[RdmaPort, ...]:
-    error = loaded.new_error()
     ports = loaded.ffi.new("struct nc_verbs_port[]", MAX_PORTS)
     count = loaded.ffi.new("size_t *")
-    code = loaded.lib.nc_verbs_ports(verbs, index, ports, MAX_PORTS, count, error)
-    loaded.check(code, error, "cannot ask the RDMA device's ports")
+    loaded.call(
+        "cannot ask the RDMA device's ports",
+        loaded.lib.nc_verbs_ports,
+        verbs,
+        index,
+        ports,
+        MAX_PORTS,
+        count,
+    )
     return tuple(
         RdmaPort(
             port.number,

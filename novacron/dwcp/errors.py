@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 from typing import ClassVar
 
@@ -204,3 +205,25 @@ def no_link(peer: str, exc: NetworkError) -> DwcpError:
 
 def started_again() -> LinkLostError:
     return LinkLostError("the link was lost", why="the other node was started again")
+
+
+SOURCE_SHRANK = "it is shorter than it was when the transfer began"
+REFUSALS = {
+    "NOT_FOUND": "it does not expect this object",
+    "DENIED": "it is not allowed to",
+    "PROTOCOL": "the pieces do not fit the object that it expects",
+    "CLOSED": "it gave the object up",
+    "MEMORY": "it is out of memory",
+    "LIMIT": "it is at a limit",
+    "INTEGRITY": "the pieces did not arrive as they were sent",
+}
+"""Why a receiver refuses an object, by the name of the error number on the wire."""
+
+
+def unreadable(why: str) -> SourceReadError:
+    return SourceReadError("the source cannot be read", why=why)
+
+
+def unwritable(why: str, os_errno: int | None) -> TargetWriteError:
+    remedy = "free space on its file system" if os_errno in (errno.ENOSPC, errno.EDQUOT) else ""
+    return TargetWriteError("the target cannot be written", why=why, remedy=remedy)

@@ -57,28 +57,24 @@ def test_the_module_needs_no_library_of_rdma_cryptography_or_compression() -> No
     assert not [name for name in needed if re.search("ibverbs|rdma|crypto|ssl|zstd|lz4", name)]
 
 
-def declared_structs() -> list[str]:
-    declarations = (Path(__file__).parents[2] / "native" / "cdef").glob("*.h")
-    return sorted(
-        name
-        for path in declarations
-        for name in re.findall(r"^struct (nc_\w+) \{", path.read_text(), re.MULTILINE)
-    )
-
-
-def test_structs_are_declared() -> None:
-    assert len(declared_structs()) >= 4
-
-
-@pytest.mark.parametrize("name", declared_structs())
-def test_the_compiler_and_the_declaration_agree_on_each_field_of(name: str) -> None:
+def test_cffi_and_the_compiler_agree_on_the_layout_of_every_struct(repository: Path) -> None:
     # cffi compares the layouts when a struct is first used, not when the module is built.
     ffi = native().ffi
-    value = ffi.new(f"struct {name} *")
-    fields = ffi.typeof(f"struct {name}").fields
-    assert fields
-    for field, _ in fields:
-        assert getattr(value, field) is not None
+    headers = "".join(path.read_text() for path in repository.glob("native/include/*.h"))
+    complete = [name for name in ffi.list_types()[1] if f"struct {name} {{" in headers]
+    assert "nc_amst_source" in complete
+    for name in complete:
+        ffi.new(f"struct {name} *")
+
+
+def test_every_c_name_that_python_uses_is_declared(repository: Path) -> None:
+    used = {
+        name
+        for path in (repository / "novacron").rglob("*.py")
+        for name in re.findall(r"\blib\.((?:nc|NC)_\w+)", path.read_text())
+    }
+    assert "nc_amst_send" in used
+    assert used <= set(dir(native().lib))
 
 
 def test_every_error_code_of_the_table_has_a_class() -> None:

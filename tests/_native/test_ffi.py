@@ -81,20 +81,22 @@ def test_each_code_becomes_its_class_with_reason_and_errno(name: str) -> None:
     numbers = {
         loaded.text(loaded.lib.nc_err_name(code)): code for code in range(loaded.lib.nc_err_count())
     }
-    error = loaded.new_error()
-    error.reason = b"the reason"
-    error.os_errno = 13
+
+    def fail(error: ffi.Pointer) -> int:
+        error.reason, error.os_errno = b"the reason", 13
+        return numbers[name]
+
     with pytest.raises(CLASSES[name]) as caught:
-        loaded.check(numbers[name], error, "the thing")
+        loaded.call("the thing", fail)
     assert caught.value.what == "the thing"
     assert caught.value.why == "the reason (Permission denied, errno 13)"
 
 
 def test_success_raises_nothing_and_an_unknown_code_is_a_failure() -> None:
     loaded = native()
-    loaded.check(0, loaded.new_error(), "fine")
+    loaded.call("fine", lambda error: 0)
     with pytest.raises(NativeFailureError, match="odd: unknown error"):
-        loaded.check(10_000, loaded.new_error(), "odd")
+        loaded.call("odd", lambda error: 10_000)
 
 
 def test_the_codes_of_all_classes_differ() -> None:

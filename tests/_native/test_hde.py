@@ -4,22 +4,22 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Iterator
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from bench.hde_micro import Codec
 from novacron._native import hde
 from novacron._native.ffi import (
     NativeIntegrityError,
     NativeInvalidError,
     NativeUnavailableError,
-    native,
 )
+from tests._native.bindings import delta, lib, sized, undelta
 
 CODED = ("lz4", "zstd")
-LEVEL = st.integers(hde.LEVEL_MIN, 9)
+LEVEL = st.integers(lib.NC_CODEC_LEVEL_MIN, 9)
 SMALL = hde.BlockSizes(256, 1024, 4096)
 # Content with something to find in it: pieces that repeat, zeros, and noise between them.
 CONTENT = st.lists(
@@ -34,9 +34,8 @@ CONTENT = st.lists(
 
 
 @pytest.fixture(scope="module")
-def codec() -> Iterator[hde.Codec]:
-    with hde.Codec() as opened:
-        yield opened
+def codec() -> Codec:
+    return Codec()
 
 
 def noise(size: int, seed: int = 1) -> bytes:
@@ -54,12 +53,8 @@ def test_the_machine_says_what_it_has() -> None:
 
 
 def test_the_constants_are_those_of_the_c_side() -> None:
-    lib = native().lib
     assert tuple(getattr(lib, f"NC_CODEC_{name.upper()}") for name in hde.CODECS) == (0, 1, 2)
-    assert getattr(lib, "NC_CODEC_COUNT") == len(hde.CODECS)  # noqa: B009
-    assert getattr(lib, "NC_CODEC_MAX_CONTENT") == hde.MAX_CONTENT_BYTES  # noqa: B009
-    assert getattr(lib, "NC_CODEC_LEVEL_MIN") == hde.LEVEL_MIN  # noqa: B009
-    assert getattr(lib, "NC_CODEC_LEVEL_MAX") == hde.LEVEL_MAX  # noqa: B009
+    assert len(hde.CODECS) == lib.NC_CODEC_COUNT
 
 
 @pytest.mark.parametrize(
@@ -74,8 +69,8 @@ def test_a_library_that_is_missing_or_another_one_is_unavailable(
 ) -> None:
     # In a process of its own: in this one a library may have been loaded already.
     code = (
-        "import sys; from novacron._native import hde, ffi\n"
-        "try: hde.load(*sys.argv[1:])\n"
+        "import sys; from novacron._native import hde, ffi; c = ffi.native()\n"
+        "try: c.call('load', c.lib.nc_codec_load, hde.CODECS.index(sys.argv[1]), sys.argv[2].encode())\n"
         "except ffi.NativeUnavailableError as exc: print(exc)"
     )
     done = subprocess.run(
@@ -86,14 +81,11 @@ def test_a_library_that_is_missing_or_another_one_is_unavailable(
         check=True,
         timeout=120,
     )
-    assert f"there is no usable {codec_name} here" in done.stdout
     assert reason in done.stdout
 
 
 @given(CONTENT, st.sampled_from(hde.CODECS), LEVEL)
-def test_what_is_encoded_is_decoded(
-    codec: hde.Codec, content: bytes, name: str, level: int
-) -> None:
+def test_what_is_encoded_is_decoded(codec: Codec, content: bytes, name: str, level: int) -> None:
     level = max(level, 1) if name == "lz4" else level
     coded = codec.encode(name, content, level=level, capacity=len(content) + 600)
     assert coded is not None
@@ -104,22 +96,20 @@ def test_what_is_encoded_is_decoded(
 
 
 @pytest.mark.parametrize("name", CODED)
-def test_a_whole_chunk_becomes_small_and_noise_is_left_as_it_is(
-    codec: hde.Codec, name: str
-) -> None:
-    chunk = b"a line of a log, over and over\n" * (hde.MAX_CONTENT_BYTES // 31)
+def test_a_whole_chunk_becomes_small_and_noise_is_left_as_it_is(codec: Codec, name: str) -> None:
+    chunk = b"a line of a log, over and over\n" * (lib.NC_CODEC_MAX_CONTENT // 31)
     coded = codec.encode(name, chunk, level=6)
     assert coded is not None
     assert len(coded) < len(chunk) // 100
     assert codec.decode(name, coded, len(chunk)) == chunk
     assert codec.encode(name, noise(100_000)) is None
     assert codec.encode(name, b"x") is None
-    assert 0 < codec.memory < 100 * 2**20
+    assert 0 < lib.nc_codec_memory(codec.pointer) < 100 * 2**20
 
 
 @given(st.binary(max_size=200), st.sampled_from(CODED), st.integers(1, 5000))
 def test_bytes_that_nobody_encoded_are_refused_or_are_what_was_agreed_on(
-    codec: hde.Codec, coded: bytes, name: str, size: int
+    codec: Codec, coded: bytes, name: str, size: int
 ) -> None:
     try:
         content = codec.decode(name, coded, size)
@@ -130,7 +120,7 @@ def test_bytes_that_nobody_encoded_are_refused_or_are_what_was_agreed_on(
 
 @given(CONTENT, st.sampled_from(CODED), st.data())
 def test_what_was_changed_on_the_way_gives_no_more_and_no_less_than_was_agreed_on(
-    codec: hde.Codec, content: bytes, name: str, choice: st.DataObject
+    codec: Codec, content: bytes, name: str, choice: st.DataObject
 ) -> None:
     coded = bytearray(codec.encode(name, content, capacity=len(content) + 600) or b"")
     for _ in range(choice.draw(st.integers(1, 3))):
@@ -144,10 +134,10 @@ def test_what_was_changed_on_the_way_gives_no_more_and_no_less_than_was_agreed_o
 
 
 @pytest.mark.parametrize("name", CODED)
-def test_another_size_than_the_agreed_one_is_refused(codec: hde.Codec, name: str) -> None:
+def test_another_size_than_the_agreed_one_is_refused(codec: Codec, name: str) -> None:
     coded = codec.encode(name, bytes(1_000_000))
     assert coded is not None
-    for size in (1, 999_999, 1_000_001, hde.MAX_CONTENT_BYTES):
+    for size in (1, 999_999, 1_000_001, lib.NC_CODEC_MAX_CONTENT):
         with pytest.raises(NativeIntegrityError):
             codec.decode(name, coded, size)
     for wrong in (coded + b"\0", coded[:-1], coded + coded, b""):
@@ -155,39 +145,22 @@ def test_another_size_than_the_agreed_one_is_refused(codec: hde.Codec, name: str
             codec.decode(name, wrong, 1_000_000)
 
 
-def test_what_one_call_cannot_take_is_invalid(codec: hde.Codec) -> None:
-    too_much = bytes(hde.MAX_CONTENT_BYTES + 1)
+def test_what_one_call_cannot_take_is_invalid(codec: Codec) -> None:
+    too_much = bytes(lib.NC_CODEC_MAX_CONTENT + 1)
     for name in hde.CODECS:
         with pytest.raises(NativeInvalidError, match="4194304"):
             codec.encode(name, too_much)
         with pytest.raises(NativeInvalidError, match="not 0"):
             codec.encode(name, b"")
-    for size in (-1, 0, 2**62):
-        with pytest.raises(NativeInvalidError, match="a chunk has 1 to"):
-            codec.decode("zstd", b"", size)
-    for level in (hde.LEVEL_MIN - 1, hde.LEVEL_MAX + 1):
+    for level in (lib.NC_CODEC_LEVEL_MIN - 1, lib.NC_CODEC_LEVEL_MAX + 1):
         with pytest.raises(NativeInvalidError, match="zstd has no level"):
             codec.encode("zstd", b"abc", level=level)
-    with pytest.raises(NativeInvalidError, match="no codec 'brotli'"):
-        codec.encode("brotli", b"abc")
 
 
-def test_a_closed_codec_says_so() -> None:
-    codec = hde.Codec()
-    codec.close()
-    codec.close()
-    with pytest.raises(NativeInvalidError, match="closed"):
-        codec.encode("zstd", b"abc")
-    with pytest.raises(NativeInvalidError, match="closed"):
-        codec.decode("zstd", b"abc", 3)
-    with pytest.raises(NativeInvalidError, match="closed"):
-        _ = codec.memory
-
-
-@pytest.mark.parametrize("size", [1, 255, 256, 70_000, hde.MAX_CONTENT_BYTES])
+@pytest.mark.parametrize("size", [1, 255, 256, 70_000, lib.NC_CODEC_MAX_CONTENT])
 @pytest.mark.parametrize("level", [1, 6, 19])
 def test_the_command_of_zstd_reads_what_is_encoded_and_is_read(
-    codec: hde.Codec, size: int, level: int
+    codec: Codec, size: int, level: int
 ) -> None:
     content = ((noise(1000) + bytes(3000)) * (size // 4000 + 1))[:size]
 
@@ -218,14 +191,14 @@ def versions(draw: st.DrawFn) -> tuple[bytes, bytes]:
 @given(versions())
 def test_a_difference_makes_the_later_version_from_the_earlier(pair: tuple[bytes, bytes]) -> None:
     base, content = pair
-    difference = hde.delta(content, base)
+    difference = delta(content, base)
     assert difference is not None
     assert len(difference) <= len(content) + 16
-    assert hde.undelta(difference, base) == content
-    assert hde.delta(content, base, capacity=len(difference)) == difference
-    assert hde.delta(content, base, capacity=len(difference) - 1) is None
+    assert undelta(difference, base) == content
+    assert delta(content, base, capacity=len(difference)) == difference
+    assert delta(content, base, capacity=len(difference) - 1) is None
     place = bytearray(base)
-    hde.undelta_in_place(difference, place)
+    undelta(difference, place, in_place=True)
     assert place == content
 
 
@@ -235,23 +208,13 @@ def test_a_difference_that_is_refused_leaves_the_base_as_it_was(
 ) -> None:
     place = bytearray(base)
     try:
-        hde.undelta_in_place(difference, place)
+        undelta(difference, place, in_place=True)
     except NativeIntegrityError:
         assert place == base
         with pytest.raises(NativeIntegrityError):
-            hde.undelta(difference, base)
+            undelta(difference, base)
     else:
-        assert hde.undelta(difference, base) == place
-
-
-def test_a_difference_is_of_two_blocks_of_one_size() -> None:
-    with pytest.raises(NativeInvalidError, match="not of 2 from 3"):
-        hde.delta(b"ab", b"abc")
-    with pytest.raises(NativeInvalidError, match="not of 0 from 0"):
-        hde.delta(b"", b"")
-    # Items of another size than a byte: what counts are the bytes.
-    with pytest.raises(NativeInvalidError, match="not of 8 from 2"):
-        hde.delta(memoryview(bytes(8)).cast("I"), b"ab")
+        assert undelta(difference, base) == place
 
 
 def test_hardly_anything_changed_takes_hardly_any_bytes() -> None:
@@ -259,7 +222,7 @@ def test_hardly_anything_changed_takes_hardly_any_bytes() -> None:
     content = bytearray(base)
     for at in range(0, len(base), 4096):
         content[at] ^= 0xFF
-    difference = hde.delta(content, base)
+    difference = delta(content, base)
     assert difference is not None
     assert len(difference) < 1200
 
@@ -267,10 +230,10 @@ def test_hardly_anything_changed_takes_hardly_any_bytes() -> None:
 @given(st.integers(0, 3000), st.data())
 def test_one_byte_that_is_not_zero_is_seen(size: int, choice: st.DataObject) -> None:
     block = bytearray(size)
-    assert hde.is_zero(block)
+    assert lib.nc_is_zero(*sized(block))
     if size:
         block[choice.draw(st.integers(0, size - 1))] = choice.draw(st.integers(1, 255))
-        assert not hde.is_zero(block)
+        assert not lib.nc_is_zero(*sized(block))
 
 
 def test_blocks_cover_everything_and_none_is_too_small_or_large() -> None:
@@ -326,6 +289,6 @@ def test_without_the_compiled_module_all_of_it_is_unavailable(
 ) -> None:
     monkeypatch.setattr("novacron._native.ffi._native", None)
     monkeypatch.setattr("novacron._native.ffi.MODULE", "novacron._native._nothing")
-    for call in (hde.available, hde.Codec, lambda: hde.is_zero(b""), lambda: hde.delta(b"", b"")):
+    for call in (hde.available, lambda: hde.block_ends(SMALL, b"")):
         with pytest.raises(NativeUnavailableError):
             call()

@@ -1,8 +1,8 @@
 from __future__ import annotations
 
 import hashlib
-import select
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -14,6 +14,7 @@ from novacron._native.ffi import (
     NativeNotFoundError,
     NativeUnavailableError,
 )
+from tests._native.bindings import poll, readable, receive, send
 
 SLOT_BYTES = 8192
 WAIT_SECONDS = 120.0
@@ -22,7 +23,7 @@ WAIT_SECONDS = 120.0
 @pytest.fixture
 def device(fake_verbs: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[rdma.Device]:
     monkeypatch.setenv("FAKE_VERBS", "")
-    with rdma.open_device("rxe0", library=fake_verbs) as opened:
+    with closing(rdma.open_device("rxe0", library=fake_verbs)) as opened:
         yield opened
 
 
@@ -36,14 +37,14 @@ def channels(device: rdma.Device) -> tuple[rdma.Channel, rdma.Channel]:
 
 
 def wait_readable(channel: rdma.Channel) -> None:
-    assert select.select([channel], [], [], WAIT_SECONDS)[0], "no wake-up"
+    assert readable([channel], WAIT_SECONDS), "no wake-up"
 
 
 def test_the_first_device_with_an_active_port_is_taken(
     fake_verbs: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FAKE_VERBS", "")
-    with rdma.open_device(library=fake_verbs) as device:
+    with closing(rdma.open_device(library=fake_verbs)) as device:
         assert device.name == "mlx5_0"
 
 
@@ -88,7 +89,7 @@ def test_memory_that_may_not_be_locked_is_denied(
 
 
 def test_figures_are_what_the_other_side_needs(device: rdma.Device) -> None:
-    with device.open_channel(4, SLOT_BYTES) as channel:
+    with closing(device.open_channel(4, SLOT_BYTES)) as channel:
         figures = channel.local()
     assert len(figures.gid) == rdma.GID_BYTES
     assert (figures.slots, figures.slot_bytes, figures.mtu) == (4, SLOT_BYTES, 4096)
@@ -111,7 +112,7 @@ def test_figures_are_what_the_other_side_needs(device: rdma.Device) -> None:
     ],
 )
 def test_a_peer_is_refused_that_says(wrong: dict[str, object], device: rdma.Device) -> None:
-    with device.open_channel(4, SLOT_BYTES) as channel:
+    with closing(device.open_channel(4, SLOT_BYTES)) as channel:
         with pytest.raises(NativeInvalidError):
             channel.connect(channel.local()._replace(**wrong))
         channel.connect(channel.local())
@@ -125,14 +126,14 @@ def test_messages_cross_in_both_directions(
     for sender, receiver in ((left, right), (right, left)):
         received: list[bytes] = []
         for message in sent:
-            while not sender.send(message):
+            while not send(sender, message):
                 wait_readable(receiver)
-                received += receiver.receive()
+                received += receive(receiver)
                 wait_readable(sender)
-                assert sender.receive() == []
+                assert receive(sender) == []
         while len(received) < len(sent):
             wait_readable(receiver)
-            received += receiver.receive()
+            received += receive(receiver)
         assert received == sent
 
 
@@ -141,22 +142,12 @@ def test_a_full_channel_says_so_and_recovers(
 ) -> None:
     left, right = channels
     # Four transmit slots of ours bound it, until their writes are completed; then eight over there.
-    assert [left.send(b"x") for _ in range(5)] == [True] * 4 + [False]
-    left.receive()
-    assert left.has_room
-    assert [left.send(b"x") for _ in range(5)] == [True] * 4 + [False]
-    left.receive()
-    assert not left.has_room
-    assert len(right.receive()) == 8
-    left.receive()
-    assert left.has_room
-
-
-def test_a_message_has_to_fit(channels: tuple[rdma.Channel, rdma.Channel]) -> None:
-    for wrong in (b"", bytes(SLOT_BYTES + 1)):
-        with pytest.raises(NativeInvalidError, match="in a slot of 8192"):
-            channels[0].send(wrong)
-    assert channels[0].send(bytes(SLOT_BYTES))
+    assert [send(left, b"x") for _ in range(5)] == [True] * 4 + [False]
+    assert poll(left)[1]
+    assert [send(left, b"x") for _ in range(5)] == [True] * 4 + [False]
+    assert not poll(left)[1]
+    assert len(receive(right)) == 8
+    assert poll(left)[1]
 
 
 def test_a_peer_that_is_gone_is_noticed_by_the_next_message(
@@ -164,11 +155,11 @@ def test_a_peer_that_is_gone_is_noticed_by_the_next_message(
 ) -> None:
     left, right = channels
     right.close()
-    assert left.send(b"x")
+    assert send(left, b"x")
     with pytest.raises(NativeFailureError, match="the peer does not answer"):
-        left.receive()
+        receive(left)
     with pytest.raises(NativeFailureError, match="the peer does not answer"):
-        left.receive()
+        receive(left)
 
 
 def test_what_is_closed_or_handed_on_is_refused(device: rdma.Device) -> None:
@@ -180,9 +171,9 @@ def test_what_is_closed_or_handed_on_is_refused(device: rdma.Device) -> None:
     channel.close()
     for gone in (channel, handed_on):
         with pytest.raises(NativeInvalidError):
-            gone.send(b"x")
+            gone.local()
         with pytest.raises(NativeInvalidError):
-            gone.fileno()
+            gone.detach()
     rdma.native().lib.nc_rdma_channel_close(pointer)
     device.close()
     device.close()
@@ -195,4 +186,4 @@ def test_a_device_closes_the_channels_that_are_left(
 ) -> None:
     device.close()
     with pytest.raises(NativeInvalidError):
-        channels[0].receive()
+        receive(channels[0])

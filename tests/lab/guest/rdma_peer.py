@@ -7,11 +7,12 @@ Prints its figures as a line of JSON, reads the other side's from a line of its 
 from __future__ import annotations
 
 import json
-import select
 import sys
+from contextlib import closing
 from typing import Any
 
 from novacron._native import rdma
+from tests._native.bindings import readable, receive, send
 
 SILENCE_SECONDS = 60.0
 
@@ -26,14 +27,17 @@ def from_json(line: str) -> rdma.Peer:
 
 
 def main(name: str, slots: int, slot_bytes: int) -> None:
-    with rdma.open_device(name) as device, device.open_channel(slots, slot_bytes) as channel:
+    with (
+        closing(rdma.open_device(name)) as device,
+        closing(device.open_channel(slots, slot_bytes)) as channel,
+    ):
         print(to_json(channel.local()), flush=True)
         channel.connect(from_json(sys.stdin.readline()))
         print("connected", flush=True)
         owed: list[bytes] = []
-        while select.select([channel], [], [], SILENCE_SECONDS)[0]:
-            owed += channel.receive()
-            while owed and channel.send(owed[0]):
+        while readable([channel], SILENCE_SECONDS):
+            owed += receive(channel)
+            while owed and send(channel, owed[0]):
                 del owed[0]
 
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 import hashlib
 import re
 import resource
-import select
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
 from novacron._native import rdma
 from novacron._native.ffi import NativeFailureError, NativeUnavailableError
+from tests._native.bindings import readable, receive, send
 from tests.lab.guest.commands import COMMAND_SECONDS, run
 from tests.lab.guest.rdma_peer import from_json, to_json
 from tests.lab.guest.rxe import RxeEnd, RxePair
@@ -31,7 +31,7 @@ LIMITED_BYTES = 256 << 10
 
 @contextmanager
 def open_channels(pair: RxePair) -> Iterator[tuple[rdma.Channel, rdma.Channel]]:
-    with rdma.open_device("rxe0") as left, rdma.open_device("rxe1") as right:
+    with closing(rdma.open_device("rxe0")) as left, closing(rdma.open_device("rxe1")) as right:
         channels = (
             left.open_channel(SLOTS, SLOT_BYTES),
             # Not the same number of slots, which nothing demands.
@@ -65,7 +65,7 @@ class Stream:
         self._next = next(self._outgoing)
 
     def send(self, limit_bytes: int) -> None:
-        while self.sent_bytes < limit_bytes and self.sender.send(self._next):
+        while self.sent_bytes < limit_bytes and send(self.sender, self._next):
             self.sent_bytes += len(self._next)
             self._next = next(self._outgoing)
 
@@ -84,11 +84,11 @@ def exchange(
     while not until() and min(stream.received_bytes for stream in streams) < limit_bytes:
         for stream in streams:
             stream.send(limit_bytes)
-        ready = select.select(channels, [], [], max(0, deadline - time.monotonic()))[0]
+        ready = readable(channels, max(0, deadline - time.monotonic()))
         assert ready, f"stuck after {[stream.received_bytes for stream in streams]} bytes"
         for receiver, stream in zip(channels, reversed(streams), strict=True):
             if receiver in ready:
-                stream.check(receiver.receive())
+                stream.check(receive(receiver))
     return streams
 
 
@@ -97,9 +97,9 @@ def fails(channel: rdma.Channel) -> str:
     deadline = time.monotonic() + DEADLINE_SECONDS
     try:
         while True:
-            channel.send(b"is anybody there?")
-            assert select.select([channel], [], [], max(0, deadline - time.monotonic()))[0]
-            channel.receive()
+            send(channel, b"is anybody there?")
+            assert readable([channel], max(0, deadline - time.monotonic()))
+            receive(channel)
     except NativeFailureError as exc:
         return str(exc)
 
@@ -174,8 +174,8 @@ def test_a_peer_that_is_gone_is_missed_by_whoever_only_waits(rxe_pair: RxePair) 
         channels[1].close()
         deadline = time.monotonic() + DEADLINE_SECONDS
         with pytest.raises(NativeFailureError, match="the peer does not answer"):
-            while select.select([channels[0]], [], [], max(0, deadline - time.monotonic()))[0]:
-                channels[0].receive()
+            while readable([channels[0]], max(0, deadline - time.monotonic())):
+                receive(channels[0])
 
 
 @contextmanager
@@ -198,8 +198,8 @@ def peer_process(end: RxeEnd) -> Iterator[subprocess.Popen[str]]:
 
 def test_a_process_that_is_killed_is_missed_by_its_peer(rxe_pair: RxePair) -> None:
     with (
-        rdma.open_device("rxe0") as device,
-        device.open_channel(SLOTS, SLOT_BYTES) as channel,
+        closing(rdma.open_device("rxe0")) as device,
+        closing(device.open_channel(SLOTS, SLOT_BYTES)) as channel,
         peer_process(rxe_pair.right) as process,
     ):
         assert process.stdin is not None
@@ -211,8 +211,8 @@ def test_a_process_that_is_killed_is_missed_by_its_peer(rxe_pair: RxePair) -> No
         stream = Stream(channel)
         while stream.received_bytes < 1 << 20:
             stream.send(1 << 20)
-            assert select.select([channel], [], [], DEADLINE_SECONDS)[0]
-            stream.check(channel.receive())
+            assert readable([channel], DEADLINE_SECONDS)
+            stream.check(receive(channel))
         process.send_signal(signal.SIGKILL)
         # At once: the device of a process that is being ended still acknowledges the last writes, and
         # then there is no credit left to find out with, and nobody who will return one.
@@ -224,8 +224,8 @@ def test_a_process_that_may_not_lock_memory_is_told_the_limit(rxe_pair: RxePair)
     # The limit binds only whoever may not exceed it.
     program = (
         "from novacron._native import rdma\n"
-        "with rdma.open_device('rxe0') as device:\n"
-        f"    device.open_channel({SLOTS}, {SLOT_BYTES})\n"
+        "device = rdma.open_device('rxe0')\n"
+        f"device.open_channel({SLOTS}, {SLOT_BYTES})\n"
     )
     limits = (LIMITED_BYTES, LIMITED_BYTES)
     done = subprocess.run(

@@ -9,7 +9,7 @@ import resource
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -90,7 +90,7 @@ REST = [case for case in CASES if case not in OBJECTS and case not in CONTROL]
 async def test_links_over_rdma_alone_keep_the_contract(
     rxe_pair: RxePair, tmp_path: Path, cases: list[Case]
 ) -> None:
-    with rdma.open_device("rxe0") as near, rdma.open_device("rxe1") as far:
+    with closing(rdma.open_device("rxe0")) as near, closing(rdma.open_device("rxe1")) as far:
         for number, case in enumerate(cases):
             directory = tmp_path / case.__name__
             directory.mkdir()

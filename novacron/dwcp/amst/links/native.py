@@ -1,31 +1,29 @@
-"""The seam over the C engine: links of many TCP or RDMA streams.
+"""Links of protocol v3: many TCP or RDMA streams, driven by the C engine (``nc_amst.h``).
 
-One task waits on the engine's descriptor and wakes whoever an event is for; nothing here runs for
-each chunk. To join two engines in one process, open a link on each with the same id, secret and
-context (one as the initiator), connect a socket pair over loopback, give one end to
-:meth:`NativeLink.add_dialled`, read :data:`~novacron.dwcp.amst.links.wire.HELLO_BYTES` bytes from the
-other and give both to :meth:`NativeLink.add_accepted`.
+The engine's threads read, compress, encrypt (``native/src/nc_amst_encryption.c``) and send the chunks.
+Python starts objects and waits for events; nothing here runs for each chunk, and no call blocks.
 """
 
 from __future__ import annotations
 
+import contextlib
 import itertools
-import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 import trio
 
-from novacron._native.amst import Engine, Event, LinkHandle
-from novacron._native.ffi import NativeNotFoundError
+from novacron._native.ffi import NativeNotFoundError, Pointer, native, record_of
+from novacron._native.hde import CODECS
 from novacron._native.rdma import Channel
-from novacron.dwcp.amst.links.native_moving import (
+from novacron.dwcp.amst.links.native_objects import (
+    Failure,
     NativeMoving,
-    base_options,
-    coding_options,
-    reason_of,
+    source_fields,
+    storage_fields,
 )
+from novacron.dwcp.amst.links.negotiation import MAX_STREAMS
 from novacron.dwcp.errors import LinkLostError, StreamDeniedError
 from novacron.dwcp.link import (
     Have,
@@ -39,9 +37,15 @@ from novacron.dwcp.link import (
 from novacron.errors import DwcpError, NativeError
 from novacron.record import Record
 
+EVENTS_AT_ONCE: Final = 64
 STREAM_EVENTS: Final = 1024
 """Stream events that wait to be read. A link has at most 256 streams, and one that nobody redials
 makes no new ones; what does not fit even so is dropped, since :meth:`NativeLink.streams` tells."""
+
+# By the numbers of the enums in nc_amst.h.
+_STREAM_CHANGES: Final = {1: "up", 2: "lost", 3: "closed"}
+_STREAM_STATES: Final = {1: "greeting", 2: "open", 3: "retiring"}
+_TRANSPORTS: Final = {1: "tcp", 2: "rdma"}
 
 _LOSSES: Final = {
     "PROTOCOL": "the peer broke the protocol",
@@ -61,17 +65,54 @@ class StreamEvent(Record):
     """Why it was lost."""
 
 
+class Events:
+    """Passes the engine's events to the links and objects that they concern.
+
+    Args:
+      fd: Readable when *poll* has events.
+    """
+
+    def __init__(self, fd: int, poll: Callable[[], Iterable[Pointer]]) -> None:
+        self.tags = itertools.count(1)
+        """The engine names a link or an object in its events by such a number."""
+        self.handlers: dict[int, Callable[[Pointer], None]] = {}
+        self._fd = fd
+        self._poll = poll
+        self._polling = False
+        self._waiters = trio.lowlevel.ParkingLot()
+
+    async def until(self, done: trio.Event) -> None:
+        """Dispatch events until a handler sets *done*. Any waiting task can dispatch, so that objects
+        can still be closed when the engine's own task was cancelled."""
+        while not done.is_set():
+            if self._polling:
+                await self._waiters.park()
+                continue
+            self._polling = True
+            try:
+                await trio.lowlevel.wait_readable(self._fd)
+                for event in self._poll():
+                    if handler := self.handlers.get(event.object or event.link):
+                        handler(event)
+            finally:
+                self._polling = False
+                # Wake all: the events may concern any of them, and one has to poll next.
+                self._waiters.unpark_all()
+
+
 class NativeEngine:
     """The engine of a node. Made by :meth:`open`, ended by :meth:`aclose`."""
 
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
-        self._tags = itertools.count(1)
+    def __init__(self, options: dict[str, int]) -> None:
+        self._c = c = native()
+        wanted = c.ffi.new("struct nc_amst_options *", options)
+        self._pointer = c.result(
+            "struct nc_amst *", "the AMST engine cannot be started", c.lib.nc_amst_open, wanted
+        )
+        self._polled = c.ffi.new("struct nc_amst_event[]", EVENTS_AT_ONCE)
+        self._events = Events(c.lib.nc_amst_event_fd(self._pointer), self._poll)
         self._links: dict[int, NativeLink] = {}
-        self._objects: dict[int, NativeMoving] = {}
-        self._listening = False
-        self._heard = trio.lowlevel.ParkingLot()
-        self._pumping = trio.CancelScope()
+        self._dispatching = trio.CancelScope()
         self._closed = False
 
     @classmethod
@@ -86,15 +127,15 @@ class NativeEngine:
         Raises:
           NativeError: the extension or libcrypto cannot be used, or there are no threads to be had.
         """
-        engine = await trio.to_thread.run_sync(
-            lambda: Engine(threads=threads, limit_bps=limit_bps, encode_cpu=encode_cpu)
-        )
-        self = cls(engine)
-        await nursery.start(self._pump)
+        hundredths = max(1, round(encode_cpu * 100)) if encode_cpu else 0
+        options = {"threads": threads, "limit_bps": limit_bps, "encode_cpu": hundredths}
+        self = await trio.to_thread.run_sync(cls, options)
+        await nursery.start(self._dispatch)
         return self
 
     def limit(self, bytes_per_second: int) -> None:
-        self._engine.limit(bytes_per_second)
+        if not self._closed:
+            self._c.lib.nc_amst_limit(self._pointer, bytes_per_second)
 
     def open_link(
         self,
@@ -120,21 +161,30 @@ class NativeEngine:
         Raises:
           NativeError: sizes that make no sense.
         """
-        tag = next(self._tags)
-        handle = self._engine.open_link(
-            tag,
-            link_id=link_id,
-            secret=secret,
-            context=context,
-            initiator=initiator,
-            encrypt=encrypt,
-            max_chunk=max_chunk_bytes,
-            send_window=send_window,
-            receive_window=receive_window,
-            codecs=codecs,
-            link_bps=link_bps,
-        )
-        link = NativeLink(self, tag, handle, peer, link_id, encrypt, max_chunk_bytes, tuple(codecs))
+        c = self._c
+        options = c.ffi.new("struct nc_amst_link_options *")
+        options.tag = tag = next(self._events.tags)
+        options.initiator = initiator
+        options.encrypt = encrypt
+        options.max_chunk = max_chunk_bytes
+        options.send_window = send_window
+        options.receive_window = receive_window
+        options.link_bps = link_bps
+        options.codecs = sum(1 << number for number, name in enumerate(CODECS) if name in codecs)
+        if "delta" in codecs:
+            options.codecs |= c.lib.NC_AMST_DELTA
+        c.ffi.memmove(options.id, link_id, 16)
+        c.ffi.memmove(options.context, context, 32)
+        c.ffi.memmove(options.secret, secret, 32)
+        what = "the link cannot be opened"
+        try:
+            pointer = c.result(
+                "struct nc_amst_link *", what, c.lib.nc_amst_link_open, self._pointer, options
+            )
+        finally:
+            c.lib.nc_crypto_wipe(options.secret, 32)
+        link = NativeLink(self, pointer, options, peer, tuple(codecs))
+        self._events.handlers[tag] = link._handle
         self._links[tag] = link
         return link
 
@@ -146,45 +196,20 @@ class NativeEngine:
         with trio.CancelScope(shield=True):
             for link in list(self._links.values()):
                 await link.aclose()
-            self._pumping.cancel()
-            await trio.to_thread.run_sync(self._engine.close)
+            self._dispatching.cancel()
+            pointer, self._pointer = self._pointer, None
+            await trio.to_thread.run_sync(self._c.lib.nc_amst_close, pointer)
 
-    async def _pump(self, *, task_status: trio.TaskStatus[None]) -> None:
-        with self._pumping:
+    async def _dispatch(self, *, task_status: trio.TaskStatus[None]) -> None:
+        with self._dispatching:
             task_status.started()
-            while True:
-                await self._listen()
+            await self._events.until(trio.Event())
 
-    async def _listen(self) -> None:
-        """Return when something that the engine said was passed on, by this task or another one."""
-        if self._listening:
-            await self._heard.park()
-            return
-        self._listening = True
-        try:
-            await trio.lowlevel.wait_readable(self._engine.event_fd)
-            for event in self._engine.poll():
-                self._dispatch(event)
-        finally:
-            self._listening = False
-            # All of them: what was said may be for any, and one of the others has to listen now.
-            self._heard.unpark_all()
-
-    async def _until(self, said: trio.Event) -> None:
-        """Wait for *said*, which the engine's events set. Those who close what moves wait so, also
-        while everything around them is cancelled, the task that listens for all among it."""
-        while not said.is_set():
-            await self._listen()
-
-    def _dispatch(self, event: Event) -> None:
-        if event.object:
-            moving = self._objects.get(event.object)
-            if moving is not None:
-                moving._take(event)
-            return
-        link = self._links.get(event.link)
-        if link is not None:
-            link._take(event)
+    def _poll(self) -> Pointer:
+        if not self._pointer:  # the task was woken just before it was cancelled
+            return ()
+        count = self._c.lib.nc_amst_poll(self._pointer, self._polled, EVENTS_AT_ONCE)
+        return self._polled[0:count]
 
 
 class NativeLink:
@@ -195,23 +220,22 @@ class NativeLink:
     def __init__(
         self,
         engine: NativeEngine,
-        tag: int,
-        handle: LinkHandle,
+        pointer: Pointer,
+        options: Pointer,
         peer: str,
-        link_id: bytes,
-        encrypted: bool,
-        max_chunk_bytes: int,
         codecs: tuple[str, ...],
     ) -> None:
         self.peer = peer
         self.codecs = codecs
-        self.link_id = link_id
-        self.encrypted = encrypted
-        self.max_chunk_bytes = max_chunk_bytes
+        self.link_id = bytes(options.id)
+        self.encrypted = bool(options.encrypt)
+        self.max_chunk_bytes: int = options.max_chunk
         self.mover = "tcp"
+        self._c = native()
         self._engine = engine
-        self._tag = tag
-        self._handle = handle
+        self._events = engine._events
+        self._tag: int = options.tag
+        self._pointer = pointer
         self._objects: set[NativeMoving] = set()
         self._over = trio.Event()
         self._gone = trio.Event()
@@ -221,12 +245,12 @@ class NativeLink:
 
     @property
     def busy(self) -> bool:
-        """Something is on its way, or was and is not closed."""
+        """Whether an object or byte stream is open."""
         return bool(self._objects)
 
     @property
     def sends(self) -> bool:
-        """This end has something to send that is not through."""
+        """Whether this end has anything left to send."""
         return any(moving.sends for moving in self._objects)
 
     # Streams -------------------------------------------------------------------------------
@@ -237,14 +261,8 @@ class NativeLink:
         Raises:
           LinkLostError: the link has ended. The socket is closed all the same.
         """
-        fd = sock.detach()
-        if self._closing:
-            os.close(fd)
-            raise self._lost()
-        try:
-            self._handle.dialled(fd, stream_id)
-        except NativeError as exc:
-            raise LinkLostError("a connection cannot be used", why=exc.why) from exc
+        if why := self._adopt(self._c.lib.nc_amst_link_dialled, sock, stream_id):
+            raise LinkLostError("a connection cannot be used", why=why)
 
     def add_accepted(self, sock: socket.socket, hello: bytes) -> None:
         """Take over a connection and the greeting that was read from it.
@@ -252,14 +270,8 @@ class NativeLink:
         Raises:
           StreamDeniedError: it does not prove this link's keys. The socket is closed all the same.
         """
-        fd = sock.detach()
-        if self._closing:
-            os.close(fd)
-            raise self._lost()
-        try:
-            self._handle.accepted(fd, hello)
-        except NativeError as exc:
-            raise StreamDeniedError("a connection was refused", why=exc.why) from exc
+        if why := self._adopt(self._c.lib.nc_amst_link_accepted, sock, hello, len(hello)):
+            raise StreamDeniedError("a connection was refused", why=why)
 
     def add_rdma(self, channel: Channel, stream_id: int) -> None:
         """Take over a connected RDMA channel; the initiator's end says its greeting on it.
@@ -268,32 +280,51 @@ class NativeLink:
           LinkLostError: the link has ended, or the stream's id was used before. The channel is closed
             all the same.
         """
+        if why := self._adopt(self._c.lib.nc_amst_link_rdma, channel, stream_id):
+            raise LinkLostError("an RDMA channel cannot be used", why=why)
+
+    def _adopt(self, function: Pointer, connection: socket.socket | Channel, *more: Any) -> str:
+        """Give *connection* to the engine; returns why it was refused, or nothing."""
         if self._closing:
-            channel.close()
+            connection.close()
             raise self._lost()
         try:
-            self._handle.rdma(channel, stream_id)
+            self._c.call("cannot add a stream", function, self._pointer, connection.detach(), *more)
         except NativeError as exc:
-            raise LinkLostError("an RDMA channel cannot be used", why=exc.why) from exc
+            return exc.why
+        return ""
 
     def retire(self, stream_id: int) -> None:
         """Let a stream end when what it carries has arrived; one that is gone already is no error."""
-        if self._closing:
-            return
-        try:
-            self._handle.retire(stream_id)
-        except NativeError:
-            return
+        if not self._closing:
+            self._c.lib.nc_amst_link_retire(self._pointer, stream_id, self._c.ffi.NULL)
 
     def streams(self) -> list[StreamStatistics]:
         if self._gone.is_set():
             return []
-        return [StreamStatistics(**fields) for fields in self._handle.streams()]
+        c = self._c
+        found, count = c.ffi.new("struct nc_amst_stream_info[]", MAX_STREAMS), c.ffi.new("size_t *")
+        c.lib.nc_amst_link_streams(self._pointer, found, MAX_STREAMS, count)
+        return [
+            record_of(
+                StreamStatistics,
+                info,
+                state=_STREAM_STATES[info.state],
+                mover=_TRANSPORTS[info.mover],
+                congestion=c.text(info.congestion),
+                ecn=bool(info.ecn),
+                app_limited=bool(info.app_limited),
+                epoch=info.epoch_sent,
+            )
+            for info in found[0 : min(count[0], MAX_STREAMS)]
+        ]
 
     def counters(self) -> LinkCounters:
         if self._gone.is_set():
             return LinkCounters()
-        return LinkCounters(**self._handle.info())
+        info = self._c.ffi.new("struct nc_amst_link_info *")
+        self._c.lib.nc_amst_link_info(self._pointer, info)
+        return record_of(LinkCounters, info)
 
     # The seam ------------------------------------------------------------------------------
 
@@ -308,27 +339,10 @@ class NativeLink:
         limit_bps: int = 0,
         have: Have | None = None,
     ) -> NativeMoving:
-        return self._start(
-            "sending",
-            chunk_count(source.size, chunk_bytes),
-            lambda tag: self._handle.send(
-                tag,
-                number,
-                generation,
-                fd=source.fd,
-                memory=source.memory,
-                size=source.size,
-                chunk=chunk_bytes,
-                priority=priority,
-                sparse=source.sparse,
-                stable=source.stable,
-                limit_bps=limit_bps,
-                have=None if have is None else have.bits,
-                leaves=None if have is None else have.leaves,
-                coding=coding_options(source.coding),
-                base=base_options(source.base),
-            ),
-        )
+        fields = source_fields(source, have)
+        fields.update(number=number, generation=generation, chunk=chunk_bytes)
+        fields.update(priority=priority, limit_bps=limit_bps)
+        return self._start_object(self._c.lib.nc_amst_send, fields, sending=True)
 
     def receive_object(
         self,
@@ -339,67 +353,49 @@ class NativeLink:
         chunk_bytes: int,
         have: Have | None = None,
     ) -> NativeMoving:
-        return self._start(
-            "receiving",
-            chunk_count(target.size, chunk_bytes),
-            lambda tag: self._handle.receive(
-                tag,
-                number,
-                generation,
-                fd=target.fd,
-                memory=target.memory,
-                size=target.size,
-                chunk=chunk_bytes,
-                sparse=target.sparse,
-                have=None if have is None else have.bits,
-                leaves=None if have is None else have.leaves,
-                base=base_options(target.base),
-            ),
-        )
+        fields = storage_fields(target, have)
+        fields.update(number=number, generation=generation, chunk=chunk_bytes)
+        return self._start_object(self._c.lib.nc_amst_receive, fields, sending=False)
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> NativeMoving:
-        return self._start(
-            "sending",
-            0,
-            lambda tag: self._handle.pipe_send(
-                tag, number, fd, chunk=chunk_bytes, priority=priority, window=window_bytes
-            ),
-        )
+        tag = next(self._events.tags)
+        arguments = tag, number, fd, chunk_bytes, priority, window_bytes
+        return self._start(tag, self._c.lib.nc_amst_pipe_send, arguments, sending=True)
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> NativeMoving:
-        return self._start(
-            "receiving",
-            0,
-            lambda tag: self._handle.pipe_receive(tag, number, fd, window=window_bytes),
-        )
+        tag = next(self._events.tags)
+        arguments = tag, number, fd, window_bytes
+        return self._start(tag, self._c.lib.nc_amst_pipe_receive, arguments, sending=False)
 
     def limit(self, bytes_per_second: int) -> None:
         if not self._closing:
-            self._handle.limit(bytes_per_second)
+            self._c.lib.nc_amst_link_limit(self._pointer, bytes_per_second)
 
     def pace(self, bytes_per_second: int) -> None:
         """Spread what this end sends over its TCP streams, and over time; 0: do not."""
         if not self._closing:
-            self._handle.pace(bytes_per_second)
+            self._c.lib.nc_amst_link_pace(self._pointer, bytes_per_second)
 
     def senders(self, most: int) -> None:
         """Send content on at most so many of the streams; 0: on all."""
         if not self._closing:
-            self._handle.senders(most)
+            self._c.lib.nc_amst_link_senders(self._pointer, most)
 
     def weigh(self, priority: int, weight: int) -> None:
-        """What the class 1, 2 or 3 gets beside the others, 1 to 1000."""
-        self._handle.weight(priority, weight)
+        """Set the share of traffic class 1, 2 or 3: a weight of 1 to 1000."""
+        c = self._c
+        c.call("cannot set a weight", c.lib.nc_amst_link_weight, self._pointer, priority, weight)
 
     def use_congestion(self, stream_id: int, name: str) -> str:
-        """Change it on a live stream; why that was not possible, or nothing. One that is gone already
-        is no failure."""
+        """Change the congestion control of a live stream; returns why that failed, or nothing.
+        A stream that is gone already is no failure."""
         if self._closing:
             return ""
+        c, what = self._c, f"stream {stream_id} cannot use {name!r}"
         try:
-            self._handle.congestion(stream_id, name)
+            c.call(what, c.lib.nc_amst_link_congestion, self._pointer, stream_id, name.encode())
         except NativeError as exc:
             gone = isinstance(exc, NativeNotFoundError) and not self._has(stream_id)
             return "" if gone else exc.why or exc.what
@@ -416,7 +412,7 @@ class NativeLink:
         if self._reason is None:
             self._reason = reason
             self._over.set()
-            self._handle.abort()
+            self._c.lib.nc_amst_link_abort(self._pointer)
 
     @property
     def over(self) -> bool:
@@ -435,11 +431,12 @@ class NativeLink:
         self._closing = True
         self.end(LinkLostError("the link was closed here"))
         with trio.CancelScope(shield=True):
-            await self._engine._until(self._gone)
+            await self._events.until(self._gone)
             for moving in list(self._objects):
                 await moving.aclose()
-        self._handle.free()
-        self._engine._links.pop(self._tag, None)
+        self._c.lib.nc_amst_link_free(self._pointer)
+        self._pointer = None
+        del self._engine._links[self._tag], self._events.handlers[self._tag]
         self._say.close()
 
     # Underneath ----------------------------------------------------------------------------
@@ -448,27 +445,46 @@ class NativeLink:
         why = str(self._reason) if self._reason is not None else ""
         return LinkLostError("the link ended", why=why)
 
-    def _start(self, role: str, chunks: int, start: Any) -> NativeMoving:
-        if self._closing or self._reason is not None:
+    def _start_object(
+        self, function: Pointer, fields: dict[str, Any], *, sending: bool
+    ) -> NativeMoving:
+        tag = fields["tag"] = next(self._events.tags)
+        struct = self._c.ffi.new(f"struct nc_amst_{'source' if sending else 'target'} *", fields)
+        chunks = chunk_count(fields["size"], fields["chunk"])
+        pinned = fields["memory"], fields["base_memory"]  # the engine copies everything else
+        return self._start(tag, function, (struct,), sending=sending, chunks=chunks, pinned=pinned)
+
+    def _start(
+        self,
+        tag: int,
+        function: Pointer,
+        arguments: tuple[Any, ...],
+        *,
+        sending: bool,
+        chunks: int = 0,
+        pinned: object = None,
+    ) -> NativeMoving:
+        if self._reason is not None:
             raise self._lost()
-        tag = next(self._engine._tags)
-        moving = NativeMoving(self, tag, role, chunks)
-        self._engine._objects[tag] = moving
+        what = "the object cannot be moved" if pinned else "the byte stream cannot be opened"
         try:
-            moving._handle = start(tag)
+            pointer = self._c.result(
+                "struct nc_amst_object *", what, function, self._pointer, *arguments
+            )
         except NativeError as exc:
-            del self._engine._objects[tag]
-            raise LinkLostError(exc.what, why=exc.why) from exc
+            raise LinkLostError(what, why=exc.why) from exc
+        moving = NativeMoving(self, tag, pointer, sending=sending, chunks=chunks, pinned=pinned)
+        self._events.handlers[tag] = moving._handle
         self._objects.add(moving)
         return moving
 
-    def _take(self, event: Event) -> None:
-        if event.kind == "link_ended":
+    def _handle(self, event: Pointer) -> None:
+        if event.kind == self._c.lib.NC_AMST_LINK_ENDED:
             self._gone.set()
             return
-        kind = event.kind.removeprefix("stream_")
-        reason = "" if kind != "lost" else reason_of(_LOSSES, event)
-        try:
+        kind = _STREAM_CHANGES[event.kind]
+        reason = Failure.of(event).reason(_LOSSES) if kind == "lost" else ""
+        with contextlib.suppress(
+            trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError
+        ):
             self._say.send_nowait(StreamEvent(kind, event.stream, reason))
-        except (trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
-            return

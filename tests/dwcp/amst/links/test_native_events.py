@@ -1,17 +1,16 @@
-"""Who waits for a word of the engine gets it, whichever task it was that listened."""
+"""A task that waits for an event of the engine gets it, whichever task polled."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import Any, cast
+from types import SimpleNamespace as Event
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from novacron._native.amst import Event
-from novacron.dwcp.amst.links.native import NativeEngine
+from novacron.dwcp.amst.links.native import Events
 
 
 class Spoken:
@@ -22,7 +21,7 @@ class Spoken:
         self._events: list[Event] = []
 
     def say(self, *objects: int) -> None:
-        self._events += [Event("object_ended", "OK", 0, False, 0, 0, tag) for tag in objects]
+        self._events += [Event(object=tag) for tag in objects]
         os.eventfd_write(self.event_fd, 1)
 
     def poll(self) -> list[Event]:
@@ -35,8 +34,13 @@ class Listener:
     def __init__(self) -> None:
         self.said = trio.Event()
 
-    def _take(self, event: Event) -> None:
+    def handle(self, event: Event) -> None:
         self.said.set()
+
+
+async def poll_within(scope: trio.CancelScope, events: Events) -> None:
+    with scope:
+        await events.until(trio.Event())
 
 
 @pytest.fixture
@@ -47,21 +51,21 @@ def spoken() -> Iterator[Spoken]:
 
 
 async def test_two_that_wait_are_both_told_though_a_third_listens_next(spoken: Spoken) -> None:
-    engine = NativeEngine(cast(Any, spoken))
+    events, polling = Events(spoken.event_fd, spoken.poll), trio.CancelScope()
     objects = {tag: Listener() for tag in range(1, 10)}
-    engine._objects = cast(Any, objects)
+    events.handlers = {tag: one.handle for tag, one in objects.items()}
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            await nursery.start(engine._pump)
+            nursery.start_soon(poll_within, polling, events)
             await wait_all_tasks_blocked()
-            nursery.start_soon(engine._until, objects[1].said)
+            nursery.start_soon(events.until, objects[1].said)
             await wait_all_tasks_blocked()
             spoken.say(9)
             await wait_all_tasks_blocked()
 
             async def wait_for_both() -> None:
-                await engine._until(objects[2].said)
-                engine._pumping.cancel()
+                await events.until(objects[2].said)
+                polling.cancel()
 
             nursery.start_soon(wait_for_both)
             await wait_all_tasks_blocked()
@@ -69,15 +73,15 @@ async def test_two_that_wait_are_both_told_though_a_third_listens_next(spoken: S
 
 
 async def test_somebody_listens_when_the_one_who_did_is_cancelled(spoken: Spoken) -> None:
-    engine = NativeEngine(cast(Any, spoken))
+    events, polling = Events(spoken.event_fd, spoken.poll), trio.CancelScope()
     objects = {tag: Listener() for tag in range(1, 10)}
-    engine._objects = cast(Any, objects)
+    events.handlers = {tag: one.handle for tag, one in objects.items()}
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            await nursery.start(engine._pump)
+            nursery.start_soon(poll_within, polling, events)
             await wait_all_tasks_blocked()
-            nursery.start_soon(engine._until, objects[1].said)
+            nursery.start_soon(events.until, objects[1].said)
             await wait_all_tasks_blocked()
-            engine._pumping.cancel()
+            polling.cancel()
             await wait_all_tasks_blocked()
             spoken.say(1)

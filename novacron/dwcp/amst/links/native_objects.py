@@ -1,0 +1,251 @@
+"""One object or byte stream in the C engine: its description for C, its progress and its errors."""
+
+from __future__ import annotations
+
+import os
+import time
+from array import array
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from novacron._native.ffi import Pointer, native, record_of
+from novacron._native.hde import CODECS
+from novacron.dwcp.errors import (
+    REFUSALS,
+    SOURCE_SHRANK,
+    LinkLostError,
+    ObjectRefusedError,
+    unreadable,
+    unwritable,
+)
+from novacron.dwcp.hde.report import (
+    NOTHING,
+    REASONS,
+    RUNGS,
+    Coded,
+    CodingReport,
+    Decision,
+    StageSeconds,
+)
+from novacron.dwcp.link import Have, Progress, Source, Target
+from novacron.errors import DwcpError
+from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron.dwcp.amst.links.native import NativeLink
+
+_POLICIES: Final = ("off", "adaptive", "fixed")
+"""In the order of ``enum nc_amst_policy``."""
+
+
+class Failure(Record):
+    """The error in a ``struct nc_amst_event``, copied before the next event overwrites it."""
+
+    code: str
+    os_errno: int = 0
+    refused: bool = False
+    """The code is the other node's."""
+    why: str = ""
+
+    @classmethod
+    def of(cls, event: Pointer) -> Failure:
+        c = native()
+        return record_of(
+            cls, event, code=c.text(c.lib.nc_err_name(event.code)), why=c.text(event.why)
+        )
+
+    def reason(self, known: Mapping[str, str]) -> str:
+        """The most specific words there are; *known* has sentences for codes."""
+        if self.why or self.os_errno:
+            return self.why or os.strerror(self.os_errno)
+        return known.get(self.code, self.code.lower().replace("_", " "))
+
+
+class NativeMoving:
+    """A :class:`~novacron.dwcp.link.Moving`; made by a :class:`NativeLink`.
+
+    Args:
+      pinned: Buffers that the engine's threads use until the object has ended.
+    """
+
+    def __init__(
+        self,
+        link: NativeLink,
+        tag: int,
+        pointer: Pointer,
+        *,
+        sending: bool,
+        chunks: int,
+        pinned: object,
+    ) -> None:
+        self._c = native()
+        self._link = link
+        self._tag = tag
+        self._pointer = pointer
+        """None once it is freed."""
+        self._sending = sending
+        self._chunks = chunks
+        self._pinned = pinned
+        self._finished = trio.Event()
+        self._ended = trio.Event()
+        self._closing = False
+        self._failure: Failure | None = None
+        # The answers that are given once the object is freed.
+        self._progress = Progress(0, 0, 0, 0, 0, chunks)
+        self._report = NOTHING
+        self._bitmap = b""
+        self._leaves = array("I")
+
+    @property
+    def sends(self) -> bool:
+        return self._sending and not self._finished.is_set()
+
+    async def wait(self) -> None:
+        await self._finished.wait()
+        if self._failure is not None:
+            raise self._error(self._failure)
+
+    def progress(self) -> Progress:
+        if self._pointer:
+            info = self._c.ffi.new("struct nc_amst_object_info *")
+            self._c.lib.nc_amst_object_info(self._pointer, info)
+            self._progress = record_of(Progress, info)
+        return self._progress
+
+    def coding(self) -> CodingReport:
+        if self._pointer:
+            info = self._c.ffi.new("struct nc_amst_coding_info *")
+            self._c.lib.nc_amst_object_coding(self._pointer, info)
+            self._report = _report(info)
+        return self._report
+
+    def pause(self, paused: bool) -> None:
+        if self._pointer:
+            self._c.lib.nc_amst_object_pause(self._pointer, paused)
+
+    def limit(self, bytes_per_second: int) -> None:
+        if self._pointer:
+            self._c.lib.nc_amst_object_limit(self._pointer, bytes_per_second)
+
+    def prioritise(self, priority: int) -> None:
+        if self._pointer:
+            self._c.lib.nc_amst_object_priority(self._pointer, priority)
+
+    def bitmap(self) -> bytes:
+        if not self._pointer:
+            return self._bitmap
+        c, size = self._c, -(-self._chunks // 8)
+        bits = c.ffi.new("uint8_t[]", max(size, 1))
+        c.call("cannot list the chunks", c.lib.nc_amst_object_bitmap, self._pointer, bits, size)
+        return bytes(c.ffi.buffer(bits, size))
+
+    def leaves(self, first: int, count: int) -> array[int]:
+        if not self._pointer:
+            return self._leaves[first : first + count]
+        c, found = self._c, array("I", bytes(4 * count))
+        with c.ffi.from_buffer("uint32_t[]", found) as into:
+            what = "cannot read the checksums of the chunks"
+            c.call(what, c.lib.nc_amst_object_leaves, self._pointer, first, count, into)
+        return found
+
+    async def aclose(self) -> None:
+        if not self._closing:
+            self._closing = True
+            self._c.lib.nc_amst_object_abort(self._pointer)
+        with trio.CancelScope(shield=True):
+            await self._link._events.until(self._ended)
+        if not self._pointer:
+            return
+        progress = self.progress()
+        self.coding()
+        if not self._sending and progress.done_chunks < self._chunks:
+            # A link that ends closes its objects before their owners can save what has arrived.
+            self._bitmap, self._leaves = self.bitmap(), self.leaves(0, self._chunks)
+        self._c.lib.nc_amst_object_free(self._pointer)
+        self._pointer = self._pinned = None
+        self._link._objects.discard(self)
+        del self._link._events.handlers[self._tag]
+        if not self._finished.is_set():
+            self._failure = Failure("CLOSED")
+            self._finished.set()
+
+    def _handle(self, event: Pointer) -> None:
+        if event.kind == self._c.lib.NC_AMST_OBJECT_ENDED:
+            self._ended.set()
+            return
+        if event.kind == self._c.lib.NC_AMST_OBJECT_FAILED:
+            self._failure = Failure.of(event)
+        self._finished.set()
+
+    def _error(self, failure: Failure) -> DwcpError:
+        if failure.refused and failure.code == "CLOSED":
+            # The other node refuses its objects so when it ends the link: worth another attempt.
+            return LinkLostError("the link ended", why="the other node ended it")
+        if failure.refused:
+            return ObjectRefusedError(
+                "the other node could not take the object", why=failure.reason(REFUSALS)
+            )
+        if failure.code == "CLOSED":
+            return self._link._lost()
+        if self._sending:
+            return unreadable(failure.reason({"LIMIT": SOURCE_SHRANK}))
+        return unwritable(failure.reason(REFUSALS), failure.os_errno)
+
+
+def storage_fields(storage: Source | Target, have: Have | None) -> dict[str, Any]:
+    """The fields that ``struct nc_amst_source`` and ``struct nc_amst_target`` share."""
+    ffi, base = native().ffi, storage.base
+    fields: dict[str, Any] = {"size": storage.size, "sparse": storage.sparse}
+    for prefix, place in (("", storage), ("base_", base)):
+        fd, memory = (None, None) if place is None else (place.fd, place.memory)
+        fields[f"{prefix}fd"] = -1 if fd is None else fd
+        # An empty buffer has an address too, which tells an empty object in memory from a file.
+        fields[f"{prefix}memory"] = ffi.NULL if memory is None else ffi.from_buffer(memory)
+    if base is not None:
+        fields["base_id"] = base.id
+    if have is not None:
+        fields["have"] = ffi.from_buffer("uint8_t[]", have.bits)
+        fields["leaves"] = ffi.from_buffer("uint32_t[]", have.leaves)
+    return fields
+
+
+def source_fields(source: Source, have: Have | None) -> dict[str, Any]:
+    """:func:`storage_fields`, and how the source is encoded."""
+    fields = storage_fields(source, have)
+    held = [tuple(part) for part in source.base.held] if source.base is not None else []
+    ranges = native().ffi.new("struct nc_amst_range[]", held)
+    fields.update(stable=source.stable, held=ranges, held_count=len(held))
+    if (coding := source.coding) is not None:
+        numbers = {"policy": _POLICIES.index(coding.policy), "codec": CODECS.index(coding.codec)}
+        fields["coding"] = coding._asdict() | numbers
+    return fields
+
+
+def _report(info: Pointer) -> CodingReport:
+    raw, lz4, zstd = map(Coded, info.chunks, info.bytes, info.wire_bytes)
+    epoch = time.time() - time.monotonic()
+    ring = len(info.changes)
+    changes = [info.changes[number % ring] for number in range(info.change_count)[-ring:]]
+    return record_of(
+        CodingReport,
+        info,
+        zero=Coded(info.zero_chunks, info.zero_bytes, 0),
+        raw=raw,
+        lz4=lz4,
+        zstd=zstd,
+        delta=Coded(info.delta_chunks, info.delta_bytes, info.delta_wire_bytes),
+        cpu_seconds=StageSeconds(*(ns / 1e9 for ns in info.cpu_ns)),
+        decisions=tuple(
+            record_of(
+                Decision,
+                change,
+                at=epoch + change.at_ns / 1e9,
+                before=RUNGS[getattr(change, "from")],
+                after=RUNGS[change.to],
+                why=REASONS[change.why],
+            )
+            for change in changes
+        ),
+    )
