@@ -194,8 +194,8 @@ class _Measurement:
 
     def v1(self, rounds: int) -> tuple[float | None, str]:
         """One TLS stream in Python, which no congestion control bounds; or why it was left out."""
-        if importlib.util.find_spec("novacron.dwcp.amst.links.v1") is None:
-            return None, "novacron.dwcp.amst.links.v1 does not exist"
+        if importlib.util.find_spec("novacron.dwcp.amst.links.v1.link") is None:
+            return None, "novacron.dwcp.amst.links.v1.link does not exist"
         say("\nv1 ")
         write_certificate(self.certificate)
         setup = Setup(protocol=1, chunk_bytes=self.chunk, certificate=str(self.certificate))

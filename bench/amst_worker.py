@@ -26,8 +26,8 @@ from novacron.config.schema import AmstSettings
 from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.dwcp.amst.links.listener import open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
-from novacron.dwcp.amst.links.supervision import NativeSupervisor
-from novacron.dwcp.amst.links.v1 import open_link
+from novacron.dwcp.amst.links.supervisor import NativeSupervisor
+from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.transfers.byte_streams import DEFAULT_WINDOW
 from novacron.dwcp.link import Link, Moving, Source, Target
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
@@ -217,7 +217,7 @@ class Worker:
         await self._use(await dialer.dial(host, port))
 
     async def _use(self, stream: Any) -> None:
-        self._link = await open_link(
+        self._link = V1Link(
             stream,
             peer="bench",
             max_chunk_bytes=self._request["chunk_bytes"],

@@ -5,7 +5,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.rates import Buckets, address_key
+from novacron.rates import Bucket, Buckets, address_key
 
 
 def test_a_burst_passes_and_the_next_call_is_told_when_to_come_back() -> None:
@@ -73,3 +73,45 @@ def test_an_ipv6_client_is_known_by_its_network() -> None:
     assert address_key("2001:db8:1:2::1") != address_key("2001:db8:1:3::1")
     assert address_key("::ffff:192.0.2.1") == address_key("192.0.2.1")
     assert address_key("fe80::1%eth0") == address_key("fe80::2")
+
+
+@given(
+    st.floats(1, 1e9),
+    st.lists(st.tuples(st.integers(0, 10**9), st.floats(0, 10)), min_size=1, max_size=50),
+)
+def test_a_bucket_never_lets_more_through_than_its_rate(
+    rate: float, takes: list[tuple[int, float]]
+) -> None:
+    """Who waits as long as it says keeps to the rate, but for the burst and one last piece."""
+    bucket = Bucket(rate, 0.0)
+    now = used = 0.0
+    for amount, pause in takes:
+        now += pause
+        now += bucket.take(amount, now)
+        assert used <= rate * (now + 0.051) + 1e-3 * (1 + used)
+        used += amount
+
+
+def test_a_bucket_without_a_rate_lets_everything_through() -> None:
+    bucket = Bucket(0.0, 0.0)
+    assert bucket.take(10**12, 0.0) == 0.0
+    bucket.change(100.0, 0.0)
+    bucket.take(1000, 1.0)
+    assert bucket.take(1, 1.0) > 9
+    bucket.change(0.0, 1.0)
+    assert bucket.take(10**12, 1.0) == 0.0
+
+
+def test_any_amount_passes_and_the_next_waits_unless_it_is_given_back() -> None:
+    bucket = Bucket(1000, 0.0)
+    assert bucket.take(5050, 0.0) == 0
+    assert (bucket.wait(0.0), bucket.wait(4.0)) == (5, 1)
+    bucket.take(-1000, 4.0)
+    assert bucket.wait(4.0) == 0
+
+
+def test_a_debt_of_a_high_rate_is_not_paid_off_at_a_low_one() -> None:
+    bucket = Bucket(1_000_000, 0.0)
+    bucket.take(5_050_000, 0.0)
+    bucket.change(10, 0.0)
+    assert bucket.wait(0.0) == 5

@@ -1,5 +1,8 @@
 """A guest's memory between two QEMUs; see ``native/include/nc_pages.h``. Both calls block for as long as
-it takes, without the interpreter's lock, and end when their sockets are shut down."""
+it takes, without the interpreter's lock, and end when their sockets are shut down.
+
+The link behind the *wire* socket encrypts the pages: ``native/src/nc_amst_encryption.c``.
+"""
 
 from __future__ import annotations
 
@@ -11,41 +14,40 @@ from novacron.record import Record
 
 
 class PageCounts(Record):
-    """What became of QEMU's stream."""
+    """Counters of one end of a migration."""
 
     stream_bytes: int
-    """Of it."""
+    """Bytes of QEMU's stream."""
     wire_bytes: int
-    """That were sent for it."""
+    """Bytes that were sent for them."""
     zero_pages: int
-    """Of which nothing was sent."""
+    """Pages of zeros, which are not sent."""
     whole_pages: int
     changed_pages: int
     """Sent as the difference from their last version."""
     equal_pages: int
-    """That QEMU sent again, and were the same."""
+    """Pages that QEMU sent again unchanged."""
     passed_bytes: int
-    """That were none of the memory's, or not understood."""
+    """Bytes that were passed through: no pages, or not understood."""
     resent_bytes: int
-    """Of pages that were sent before, without a codec."""
+    """Bytes for pages that were sent before, not yet compressed."""
     made_batches: int
-    """Of what is sent."""
     written_batches: int
-    """Of these, what the wire has taken."""
+    """Batches that the wire has taken."""
     found_pages: int
-    """That the other side has in an image."""
+    """Pages that the other side has in an image."""
     resent_pages: int
-    """That were sent before."""
+    """Pages that were sent before."""
     resent_wire_bytes: int
-    """That were sent for these."""
+    """Bytes on the wire for those pages."""
 
 
 MOST_IMAGES = 8
-"""That pages of one guest are looked for in."""
+"""Disk images in which one guest's pages are looked for."""
 
 
 class Pages:
-    """One end of a guest's way. Its counts can be read meanwhile.
+    """One end of a guest's memory stream. Its counts can be read meanwhile.
 
     Args:
       images: descriptors of what both sides have, in one order: at the sender files of :func:`index`, at

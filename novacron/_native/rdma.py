@@ -49,7 +49,7 @@ class Device:
     @property
     def lost(self) -> bool:
         """It was removed or failed: no channel can be opened on it any more. Close it as soon as its
-        channels are closed; some drivers keep whoever removes it waiting until then."""
+        channels are closed; some drivers block its removal until then."""
         self._check_open()
         return bool(self._native.lib.nc_rdma_lost(self._pointer))
 
@@ -141,7 +141,7 @@ class Channel:
         )
 
     def detach(self) -> Pointer:
-        """Hand the C channel to somebody who closes it."""
+        """Give up the C channel; the caller closes it."""
         pointer = self._pointer
         self._open_pointer = None
         self.device.forget(self)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
@@ -36,9 +36,8 @@ from novacron.network import Network
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.dwcp.acp.sampling import PathSampler
+    from novacron.dwcp.acp.sampler import PathSampler
     from novacron.dwcp.pba.service import Pba
-    from novacron.environment.modes.track import Mode
 
 logger = logging.getLogger("novacron.dwcp")
 
@@ -79,7 +78,6 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         self._environment = environment
         self._sampler: PathSampler | None = None
         self._pba: Pba | None = None
-        self._mode_listeners: list[Callable[[Mode], None]] = []
         self._full: Amst | None = None
         self._fallback: Amst | None = None
         self._why = ""
@@ -117,7 +115,9 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
 
     def path(self, peer: str) -> PathMeasure | None:
         """What was measured of the way to *peer*; None where nothing was, and before READY."""
-        return self._sampler.measure(peer) if self._sampler is not None else None
+        measure = self._sampler.measure(peer) if self._sampler is not None else None
+        judged = self._environment.path_mode(peer) if measure and self._environment else None
+        return measure._replace(mode=judged.name) if measure and judged else measure
 
     def mode_of(self, peer: str) -> str:
         """The network mode that holds for the path to *peer*: ``dwcp.mode`` where that forces one,
@@ -127,12 +127,6 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             return self._settings.mode
         path = environment.path_mode(peer)
         return path.name if path is not None and path.name else environment.mode.name
-
-    def on_mode(self, listener: Callable[[Mode], None]) -> None:
-        """Have *listener* called with the node's network mode once the node is READY, and each time
-        it changes, at once. It must not block. What it does may concern new connections and chunks;
-        links that are open keep what was agreed on."""
-        self._mode_listeners.append(listener)
 
     # The component contract ----------------------------------------------------------------------
 
@@ -234,7 +228,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         while self._node.state is NodeState.STARTING:  # noqa: ASYNC110 - there is no event for it
             await trio.sleep(START_POLL)
         if self._sampler is None:
-            module = await trio.to_thread.run_sync(import_module, "novacron.dwcp.acp.sampling")
+            module = await trio.to_thread.run_sync(import_module, "novacron.dwcp.acp.sampler")
             self._sampler = module.PathSampler(
                 self._network, self._present_links, self._settings.detection, self._environment
             )
@@ -242,13 +236,6 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sampler.run)
             nursery.start_soon(self.pba.run)
-            if self._environment is not None:
-                nursery.start_soon(self._follow_mode, self._environment)
-
-    async def _follow_mode(self, environment: Environment) -> None:
-        async for mode in environment.modes():
-            for listener in self._mode_listeners:
-                listener(mode)
 
     def _all_transfers(self) -> list[Transfer]:
         serving = self._full or self._fallback
@@ -257,6 +244,6 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     def _present_links(self) -> Iterator[Link]:
         serving = self._full or self._fallback
         if serving is not None:
-            for keeper in serving.links:
-                if keeper.link is not None:
-                    yield keeper.link
+            for supervisor in serving.links:
+                if supervisor.link is not None:
+                    yield supervisor.link

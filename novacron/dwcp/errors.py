@@ -1,4 +1,4 @@
-"""What goes wrong while something is moved."""
+"""The errors of links and transfers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from novacron.errors import (
     DwcpError,
     InvalidError,
     LimitError,
-    NetworkError,
     NotFoundError,
     NovaCronError,
     RemoteProtocolError,
@@ -187,24 +186,6 @@ class DeadlineError(DwcpError, LimitError):
     """It took longer than it was allowed to."""
 
     code: ClassVar[str] = "dwcp.deadline"
-
-
-def no_link(peer: str, exc: NetworkError) -> DwcpError:
-    """What became of an ask for a link that ended in *exc*."""
-    status = getattr(exc, "status", None)
-    if status == 1:  # STATUS_UNKNOWN_METHOD
-        return LinkRefusedError(
-            f"node {peer} does not move data",
-            why="its DWCP component does not run",
-            remedy="see `novacron components` there",
-        )
-    if status is not None:
-        return LinkRefusedError(f"node {peer} does not want a link", why=exc.why)
-    return PeerUnreachableError(f"no link with node {peer}", why=str(exc))
-
-
-def started_again() -> LinkLostError:
-    return LinkLostError("the link was lost", why="the other node was started again")
 
 
 SOURCE_SHRANK = "it is shorter than it was when the transfer began"

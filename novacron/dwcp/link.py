@@ -1,7 +1,6 @@
-"""The seam between what is moved and what moves it: links, and what is in motion on them.
+"""The interface of a link between two nodes, and the records that cross it.
 
-A link joins two nodes. TCP and RDMA through the C engine, one TLS stream in Python (protocol v1) and
-plain memory for tests all look like this, and pass the same contract suite
+The C engine (protocol v3) and the Python fallback (v1) implement it, and pass the same contract suite
 (``tests/contracts/check_link.py``).
 
 Example, sending a file over a link on which the other end called ``receive_object(7, 0, …)``::
@@ -29,9 +28,8 @@ MAX_CHUNK_BYTES = 4 * 1024 * 1024
 
 
 class Traffic(enum.IntEnum):
-    """What something is sent for; the ``priority`` of objects and byte streams. What is of class
-    CONTROL comes strictly first, and may borrow from rate limits what they would make it wait for;
-    the others share what is left by ``dwcp.acp.weights``, over bytes of content."""
+    """The traffic class, or ``priority``, of an object or byte stream. CONTROL goes strictly first and
+    may borrow from rate limits; the others share the rest by ``dwcp.acp.weights``."""
 
     CONTROL = 0
     STATE = 1
@@ -48,9 +46,9 @@ class Coding(Record):
     codec: str = "zstd"
     """``raw``, ``lz4`` or ``zstd``."""
     level: int = 3
-    """Of zstd, -7 to 19; of lz4 its acceleration, 1 the best."""
+    """For zstd -7 to 19; for lz4 the acceleration, where 1 compresses best."""
     level_min: int = -5
-    """Of zstd, what ``adaptive`` may take."""
+    """The range of zstd levels for ``adaptive``."""
     level_max: int = 9
 
 
@@ -58,12 +56,11 @@ PLAIN: Final = Coding("off")
 
 
 class Base(Record):
-    """What the receiver holds already, so that only the difference is sent. Both ends name it by the
-    same *id*, and each chunk proves that it is the same: one that is not is sent whole.
+    """An earlier version that the receiver holds, so that only the difference is sent. Both ends give it
+    the same *id*. A chunk whose base turns out to differ is sent whole.
 
-    In a descriptor or in memory, as for :class:`Source`, of the object's size; the target itself may
-    be it. Of a source *held* says it as well: the receiver holds these parts of the content, and
-    zeros elsewhere.
+    Give a descriptor or memory of the object's size, which may be the target itself. For a source,
+    *held* may instead list the ranges that the receiver has; it has zeros elsewhere.
     """
 
     id: int
@@ -90,7 +87,7 @@ class Source(Record):
     """Look for holes (``SEEK_DATA``) and keep them."""
     stable: bool = False
     """Memory that does not change meanwhile may be sent from where it lies, without a copy. Memory
-    that does change although this is set costs the stream its checksum, not the target its truth."""
+    that does change although this is set fails its checksum and ends the stream; the target stays right."""
     coding: Coding | None = None
     """None: off."""
     base: Base | None = None
@@ -122,9 +119,9 @@ class Progress(Record):
     done_bytes: int
     """Acknowledged or written; holes and what was there before included."""
     moved_bytes: int
-    """Of those, what crossed the link."""
+    """The part of *done_bytes* that crossed the link."""
     zero_bytes: int
-    """Of those, what was a hole."""
+    """The part of *done_bytes* that was holes."""
     resent_bytes: int
     """Sent more than once, because a stream died or was too slow."""
     done_chunks: int
@@ -138,6 +135,7 @@ class StreamStatistics(Record):
     state: str
     """``greeting``, ``open`` or ``retiring``."""
     mover: str
+    """The transport, under the name that answers of the API give it."""
     sent_bytes: int
     received_bytes: int
     wire_sent_bytes: int
@@ -174,7 +172,7 @@ class StreamStatistics(Record):
 
 
 class LinkCounters(Record):
-    """Totals of a link since it was opened; all but the last three only grow."""
+    """Totals of a link since it was opened; all but the last two only grow."""
 
     sent_bytes: int = 0
     """Content acknowledged by the other side."""
@@ -232,13 +230,12 @@ class Moving(Protocol):
         ...
 
     def prioritise(self, priority: int) -> None:
-        """The class of what it is sent for: 0 control, served strictly first; 1 state, 2 migration
-        and 3 bulk, which share by ``dwcp.acp.weights``; those of one class take turns."""
+        """Change the :class:`Traffic` class. Objects of one class take turns."""
         ...
 
     def bitmap(self) -> bytes:
-        """Which chunks are done, as :attr:`Have.bits`. Objects only. Of one that is received and
-        was not whole this and the leaves are still to be had after the link closed it."""
+        """The chunks that are done, as :attr:`Have.bits`. Objects only. For an incomplete incoming
+        object, this and :meth:`leaves` still answer after it was closed."""
         ...
 
     def leaves(self, first: int, count: int) -> array[int]:
@@ -276,7 +273,7 @@ class Link(Protocol):
 
     @property
     def mover(self) -> str:
-        """``tcp``, ``rdma``, ``tls`` or ``memory``."""
+        """``tcp``, ``rdma`` or ``tls``."""
         ...
 
     @property
@@ -287,7 +284,7 @@ class Link(Protocol):
 
     @property
     def codecs(self) -> Sequence[str]:
-        """What both ends can decode: ``raw``, and of ``lz4``, ``zstd`` and ``delta``."""
+        """The codecs that both ends have: ``raw``, and any of ``lz4``, ``zstd`` and ``delta``."""
         ...
 
     def send_object(
@@ -331,7 +328,7 @@ class Link(Protocol):
         ...
 
     def limit(self, bytes_per_second: int) -> None:
-        """Of everything this end sends on the link; 0: no limit."""
+        """Limit everything that this end sends; 0: no limit."""
         ...
 
     def statistics(self) -> LinkStatistics: ...
@@ -346,7 +343,7 @@ class Link(Protocol):
 
 
 MAX_CHUNKS: Final = 1 << 26
-"""Of one file, 64 TiB with the usual chunks. Both ends keep some bytes for each, and a sparse file may
+"""Chunks in one file: 64 TiB by default. Both ends keep some bytes for each, and a sparse file may
 say that it is a million times larger than its disk."""
 
 

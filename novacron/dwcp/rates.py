@@ -1,5 +1,4 @@
-"""How fast something goes, how long it will take, and how a limit is kept. Decides; waits for
-nothing."""
+"""Arithmetic on transfer rates: the recent rate, the time left, and the shares of a limit."""
 
 from __future__ import annotations
 
@@ -8,8 +7,6 @@ from typing import Final
 
 WINDOW_SECONDS: Final = 5.0
 """Long enough to be read, short enough to show a stall."""
-BURST_SECONDS: Final = 0.05
-"""What may be let through at once after a rest, as a share of a second's."""
 
 
 class Meter:
@@ -46,39 +43,6 @@ def eta_seconds(left: int, rate: float) -> float | None:
     if left <= 0:
         return 0.0
     return left / rate if rate > 0 else None
-
-
-class Bucket:
-    """A token bucket that may go into debt: one thing of any size passes, the next ones wait."""
-
-    def __init__(self, rate: float, now: float) -> None:
-        self.rate = rate
-        """In a second; 0: no limit."""
-        self._tokens = rate * BURST_SECONDS
-        self._at = now
-
-    def change(self, rate: float, now: float) -> None:
-        self._refill(now)
-        # A debt made at a high rate is not to be paid off at a low one.
-        if self.rate and rate and self._tokens < 0:
-            self._tokens *= rate / self.rate
-        self.rate = rate
-        self._tokens = min(self._tokens, rate * BURST_SECONDS)
-
-    def take(self, amount: int, now: float) -> float:
-        """Take *amount*; returns the seconds to wait before using it."""
-        if not self.rate:
-            return 0.0
-        self._refill(now)
-        wait = max(0.0, -self._tokens / self.rate)
-        self._tokens -= amount
-        return wait
-
-    def _refill(self, now: float) -> None:
-        self._tokens = min(
-            self.rate * BURST_SECONDS, self._tokens + max(0.0, now - self._at) * self.rate
-        )
-        self._at = now
 
 
 def shares(limit_bps: int, large: int, small: bool) -> int:

@@ -31,7 +31,7 @@ from novacron.environment.probes.interfaces import fastest_bps
 
 if TYPE_CHECKING:
     from novacron.environment.modes.track import Mode, PathMode
-    from novacron.environment.modes.watch import ModeChanges, ModeWatch
+    from novacron.environment.modes.watch import ModeWatch
 
 logger = logging.getLogger("novacron.environment")
 
@@ -130,13 +130,6 @@ class Environment(ObservableComponent):
     def mode(self) -> Mode:
         """The node's network mode now."""
         return self._modes().mode
-
-    def modes(self) -> ModeChanges:
-        """To iterate over with ``async for``: the mode as it is, then each time it is another one,
-        in name or in being measured. Nothing piles up for who is slow, and nothing is to be closed."""
-        from novacron.environment.modes.watch import ModeChanges
-
-        return ModeChanges(self._modes())
 
     def observe_path(self, measure: PathMeasure) -> None:
         """Take a new measure of a path. May change its mode, and the node's."""

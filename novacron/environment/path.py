@@ -5,6 +5,16 @@ from __future__ import annotations
 
 from novacron.record import Record
 
+DATACENTER = "datacenter"
+INTERNET = "internet"
+HYBRID = "hybrid"
+
+NEAR_US = 1_000.0
+"""Microseconds of least round trip below which a path stays within a datacenter: light in fibre does
+100 km and back in that time."""
+LOSSY = 0.001
+"""Share of segments lost from which on a path counts as lossy."""
+
 
 class PathMeasure(Record):
     """One window of samples of one path, taken together.
@@ -46,6 +56,8 @@ class PathMeasure(Record):
     """Delivery rates behind :attr:`rate_bps`."""
     rate_spread: float = 0.0
     """Standard deviation of those rates as a share of their mean; 0 with fewer than two."""
+    mode: str | None = None
+    """The mode that :mod:`novacron.environment.modes` has given the path, if any."""
 
     @property
     def measured(self) -> bool:

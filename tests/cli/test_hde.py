@@ -12,7 +12,7 @@ from novacron._native import hde
 from novacron._native.ffi import NativeUnavailableError
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.hde.dictionary import HEADER, read_dictionary, shipped_paths
-from novacron.dwcp.hde.samples import messages
+from tests.dwcp.hde.samples import messages
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -11,9 +11,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.dwcp.amst.links.memory import MemoryWire
 from novacron.dwcp.amst.links.native import NativeEngine
-from novacron.dwcp.amst.links.v1 import open_link
+from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.wire import HELLO_BYTES
 from novacron.dwcp.errors import LinkLostError
 from novacron.network.memory import memory_stream_pair
@@ -31,7 +30,7 @@ Opener = Callable[[Path], AbstractAsyncContextManager[Pair]]
 async def v1_links(near: Stream, far: Stream) -> AsyncIterator[Pair]:
     async with trio.open_nursery() as nursery:
         links = [
-            await open_link(
+            V1Link(
                 stream,
                 peer=peer,
                 max_chunk_bytes=MAX_CHUNK,
@@ -128,25 +127,7 @@ async def native(directory: Path) -> AsyncIterator[Pair]:
             nursery.cancel_scope.cancel()
 
 
-@asynccontextmanager
-async def memory(directory: Path) -> AsyncIterator[Pair]:
-    async with trio.open_nursery() as nursery:
-        wire = MemoryWire(nursery, max_chunk_bytes=MAX_CHUNK)
-        near, far = wire.links("near", "far")
-
-        async def lose() -> None:
-            wire.lose("the test wants it")
-            await trio.lowlevel.checkpoint()
-
-        try:
-            yield Pair(near, far, lose)
-        finally:
-            await near.aclose()
-            await far.aclose()
-
-
 LINKS: dict[str, Opener] = {
-    "memory": memory,
     "v1-memory": v1_in_memory,
     "v1-tls": v1_over_tls,
     "native": native,

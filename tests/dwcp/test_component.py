@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 import trio
-from trio.testing import MockClock, wait_all_tasks_blocked
+from trio.testing import MockClock
 
 from novacron.component import NodeState
 from novacron.config.schema import DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp import Dwcp
+from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.environment import Environment
 from novacron.environment.fact import Probe
-from novacron.environment.modes.track import Mode
 from tests.environment.conftest import FakeView
 from tests.environment.modes.measures import FAR, NEAR
 
@@ -81,35 +82,35 @@ async def test_nothing_is_measured_before_the_node_is_ready(
     directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ground = Ground(directory, "auto", monkeypatch)
-    seen: list[Mode] = []
-    ground.dwcp.on_mode(seen.append)
     with trio.fail_after(120):
         async with ground.running():
             await trio.sleep(0.3)
-            assert (seen, ground.dwcp._sampler) == ([], None)
+            assert ground.dwcp._sampler is None
             assert ground.dwcp.path("peer-one") is None
             ground.view.state = NodeState.READY
-            while not seen:
+            while ground.dwcp._sampler is None:
                 await trio.sleep(0.01)
-    assert [(mode.name, mode.measured) for mode in seen] == [("hybrid", False)]
 
 
-async def test_whoever_asked_is_told_of_a_switch_as_it_happens(
+async def test_a_link_calls_its_path_what_the_mode_report_calls_it(
     directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ground = Ground(directory, "auto", monkeypatch)
-    ground.view.state = NodeState.READY
-    first: list[str] = []
-    second: list[str] = []
-    ground.dwcp.on_mode(lambda mode: first.append(mode.name))
-    ground.dwcp.on_mode(lambda mode: second.append(mode.name))
-    with trio.fail_after(120):
-        async with ground.running():
-            while not second:
-                await trio.sleep(0.01)
-            ground.environment.observe_path(FAR)
-            await wait_all_tasks_blocked()
-    assert first == second == ["hybrid", "internet"]
+    congestion = Congestion("auto", path=ground.dwcp.path)
+    measures = {}
+    ground.dwcp._sampler = SimpleNamespace(measure=measures.get)
+    async with ground.running():
+        # The last one is still held by the cool-down.
+        for peer, rtt_us, name in (
+            ("a", 200, "datacenter"),
+            ("b", 20_000, "hybrid"),
+            ("c", 80_000, "internet"),
+            ("c", 20_000, "internet"),
+        ):
+            measures[peer] = NEAR._replace(peer=peer, rtt_us=rtt_us, min_rtt_us=rtt_us)
+            ground.environment.observe_path(measures[peer])
+            reported = ground.environment.mode_report()["paths"][-1]["mode"]
+            assert congestion.classify(peer, "192.0.2.1").name == reported == name
 
 
 async def test_the_mode_of_a_path_is_its_own_then_the_nodes(

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.dwcp.rates import WINDOW_SECONDS, Bucket, Meter, eta_seconds, shares
+from novacron.dwcp.rates import WINDOW_SECONDS, Meter, eta_seconds, shares
 
 
 def test_the_rate_is_that_of_the_last_seconds() -> None:
@@ -44,33 +44,6 @@ def test_nobody_can_tell_how_long_what_stands_still_takes() -> None:
     assert eta_seconds(100, 0.0) is None
     assert eta_seconds(0, 0.0) == 0.0
     assert eta_seconds(100, 50.0) == 2.0
-
-
-@given(
-    st.floats(1, 1e9),
-    st.lists(st.tuples(st.integers(0, 10**9), st.floats(0, 10)), min_size=1, max_size=50),
-)
-def test_a_bucket_never_lets_more_through_than_its_rate(
-    rate: float, takes: list[tuple[int, float]]
-) -> None:
-    """Who waits as long as it says keeps to the rate, but for the burst and one last piece."""
-    bucket = Bucket(rate, 0.0)
-    now = used = 0.0
-    for amount, pause in takes:
-        now += pause
-        now += bucket.take(amount, now)
-        assert used <= rate * (now + 0.051) + 1e-3 * (1 + used)
-        used += amount
-
-
-def test_a_bucket_without_a_rate_lets_everything_through() -> None:
-    bucket = Bucket(0.0, 0.0)
-    assert bucket.take(10**12, 0.0) == 0.0
-    bucket.change(100.0, 0.0)
-    bucket.take(1000, 1.0)
-    assert bucket.take(1, 1.0) > 9
-    bucket.change(0.0, 1.0)
-    assert bucket.take(10**12, 1.0) == 0.0
 
 
 @given(st.integers(1, 10**12), st.integers(0, 1000), st.booleans())

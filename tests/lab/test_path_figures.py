@@ -6,8 +6,8 @@ import trio
 
 from bench.lab.relay import WanPath, wan
 from novacron._native import tcp
-from novacron.dwcp.acp.sampling import _of_session
-from novacron.dwcp.acp.window.core import Counters, PathWindow
+from novacron.dwcp.acp.sampler import _of_session
+from novacron.dwcp.acp.window import Counters, PathWindow
 from novacron.environment.path import PathMeasure
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import SocketPair, connect, drain

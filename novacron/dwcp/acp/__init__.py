@@ -1,2 +1,5 @@
-"""ACP, adaptive congestion prevention: what the way to each peer is like, and how to send on it so
-that queues do not build."""
+"""ACP, adaptive congestion prevention: measures the path to each peer, and keeps its queues short.
+
+``sampler`` feeds a ``window`` of measurements for each peer. ``algorithms`` chooses the TCP congestion
+control. ``queue`` decides how fast a link may send, and ``pacer`` applies that.
+"""

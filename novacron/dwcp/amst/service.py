@@ -18,7 +18,7 @@ from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.negotiation import V1, V3
 from novacron.dwcp.amst.links.rdma import Rdma
 from novacron.dwcp.amst.links.registry import Links
-from novacron.dwcp.amst.links.supervision import Supervisor
+from novacron.dwcp.amst.links.supervisor import Supervisor
 from novacron.dwcp.amst.transfers.bodies import Bodies
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.hde import choice
@@ -31,7 +31,7 @@ from novacron.record import Record
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1_connections import V1Connections
+    from novacron.dwcp.amst.links.v1.connections import V1Connections
 
 
 class Wanted(Record):
@@ -177,17 +177,15 @@ class Amst:
         """Made when the first link of version 1 is: a node that has none does without its code."""
         if self._v1_connections is None:
             module = await trio.to_thread.run_sync(
-                import_module, "novacron.dwcp.amst.links.v1_connections"
+                import_module, "novacron.dwcp.amst.links.v1.connections"
             )
             assert self._nursery is not None
-            self._v1_connections = module.V1Connections(
-                self._security.certificates, self._congestion, self._nursery
-            )
+            self._v1_connections = module.V1Connections(self._security.certificates, self._nursery)
         assert self._v1_connections is not None
         return self._v1_connections
 
     async def _keep_v1(self, *arguments: Any) -> Supervisor:
-        return await (await self._v1()).keeper(*arguments)
+        return await (await self._v1()).supervisor(*arguments)
 
     async def _accept_v1(self, connection: trio.socket.SocketType, address: Any) -> None:
         await (await self._v1()).accept(connection, address)

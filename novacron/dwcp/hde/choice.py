@@ -33,8 +33,7 @@ def default(settings: HdeSettings) -> Coding:
 
 
 def chosen(text: str, node: Coding) -> Coding:
-    """*text*, which was checked, where *node* is what the configuration says: of that, what *text*
-    says nothing about."""
+    """The coding for *text*, which was checked; *node*, the configured one, fills in the rest."""
     if not text:
         return node
     codec, _, level = text.partition(":")

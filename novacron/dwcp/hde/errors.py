@@ -1,4 +1,4 @@
-"""What goes wrong with the encoding of messages."""
+"""The errors of message compression and its dictionaries."""
 
 from __future__ import annotations
 

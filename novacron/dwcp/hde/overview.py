@@ -1,5 +1,4 @@
-"""What a node can encode with, for ``novacron hde show``: from the libraries and files of this host,
-without asking the node."""
+"""The codecs and dictionaries on this host, for ``novacron hde show``. Does not ask the node."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ def overview(settings: HdeSettings) -> dict[str, Any]:
         "messages": {
             "library": codec.library,
             "dictionaries": [_described(one) for one in codec.dictionaries],
-            "faults": [_fault(str(fault)) for fault in codec.faults],
+            "faults": [" ".join(str(fault).split()) for fault in codec.faults],
         },
         "settings": {f"dwcp.hde.{name}": value for name, value in settings},
     }
@@ -47,7 +46,3 @@ def _described(one: Dictionary) -> dict[str, Any]:
         "sha256": one.digest.hex(),
         "file": str(Path(one.path)),
     }
-
-
-def _fault(text: str) -> str:
-    return " ".join(text.split())

@@ -1,4 +1,4 @@
-"""How what was moved was encoded: the account of it, and why."""
+"""The report of how a transfer was compressed: bytes by codec, CPU time, changes of the codec."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""Training dictionaries for messages, and what they gain.
-
-``python -m novacron.dwcp.hde.training`` makes the shipped one anew from
-:mod:`~novacron.dwcp.hde.samples`. One that was shipped is never changed, only followed by another:
-nodes tell dictionaries apart by id and hash, and would stop to use one that differs.
-"""
+"""Trains a dictionary for messages and measures its gain, for ``novacron hde train``."""
 
 from __future__ import annotations
 
@@ -13,12 +8,11 @@ from pathlib import Path
 from typing import Final
 
 from novacron.dwcp.hde import dictionary
-from novacron.dwcp.hde.dictionary import Dictionary, file_of, retrained_id
+from novacron.dwcp.hde.dictionary import Dictionary, retrained_id
 from novacron.dwcp.hde.errors import TrainingError
 from novacron.dwcp.hde.messages import MAX_BYTES, MessageCodec
 from novacron.record import Record
 
-SHIPPED_VERSION: Final = 1
 DEFAULT_BYTES: Final = 8192
 """Of 4096 to 65536 bytes, 8192 was within 1 % of the best on the shipped samples, and every node
 keeps its tables in memory."""
@@ -129,14 +123,3 @@ def gain_of(trained: Dictionary, messages: Iterable[bytes]) -> Gain:
         with_shipped += len(codec.encode(message, shipped))
         with_trained += len(codec.encode(message, trained.id))
     return Gain(count, plain, with_shipped, with_trained)
-
-
-def shipped_content() -> bytes:
-    from novacron.dwcp.hde.samples import messages
-
-    return train_content(messages(4000), DEFAULT_BYTES)
-
-
-if __name__ == "__main__":
-    path = dictionary.SHIPPED / f"{SHIPPED_VERSION}.zdict"
-    path.write_bytes(file_of(SHIPPED_VERSION, shipped_content()))

@@ -1,4 +1,4 @@
-"""How much a path looks like each network mode. Pure: measures in, scores out.
+"""The classifier of paths: scores a measured path for each network mode. Pure.
 
 A mode has indicators, each with a bound. An indicator does not jump from "no" to "yes" at its bound but
 rises over a tenth to either side (:data:`BAND`): a round trip of 50.1 ms is no other network than one
@@ -13,18 +13,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from novacron.environment.path import PathMeasure
+from novacron.environment.path import DATACENTER, HYBRID, INTERNET, LOSSY, NEAR_US, PathMeasure
 from novacron.record import Record
 
-DATACENTER: Final = "datacenter"
-INTERNET: Final = "internet"
-HYBRID: Final = "hybrid"
 MODES: Final = (HYBRID, DATACENTER, INTERNET)
 """The first is taken where two score the same and none was there before: it decides for each path."""
 
 BAND: Final = 0.1
 """How far to either side of its bound an indicator is in between."""
-NEAR_US: Final = 1_000.0
 FAR_US: Final = 50_000.0
 FAST_BPS: Final = 8_500_000_000 // 8
 """Bytes a second. A line of 10 Gbit/s delivers 9.4 of them as payload at an MTU of 1500 bytes; there
@@ -33,7 +29,6 @@ STEADY_JITTER: Final = 0.1
 UNSTEADY_JITTER: Final = 0.2
 """Of the round trip."""
 CLEAN_LOSS: Final = 0.00001
-LOSSY: Final = 0.001
 VARIABLE: Final = 0.3
 """Standard deviation of the delivery rates as a share of their mean. A sender that has the path for
 itself stays well below; cross traffic or radio links bring it above."""

@@ -1,4 +1,4 @@
-"""Figures of paths and modes. Peers are a label here, since one figure for all would say nothing; at
+"""Metrics of paths and modes. Peers are a label here, since one figure for all would say nothing; at
 most :data:`MOST_PEERS` of them."""
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from novacron.environment.path import PathMeasure
 from novacron.observe import Counter, Gauge
 
 MOST_PEERS: Final = 64
-"""Whoever has more looks at ``/api/v1/mode``, or at the nodes from the other end."""
+"""``/api/v1/mode`` has all of them."""
 
 MODE = Gauge(
     "novacron_environment_mode",

@@ -6,15 +6,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from novacron.environment.modes.core import (
-    DATACENTER,
-    HYBRID,
-    Scores,
-    explain,
-    leader,
-    score,
-)
-from novacron.environment.path import PathMeasure
+from novacron.environment.modes.core import Scores, explain, leader, score
+from novacron.environment.path import DATACENTER, HYBRID, PathMeasure
 from novacron.record import Record
 
 AUTO: Final = "auto"

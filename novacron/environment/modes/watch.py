@@ -1,4 +1,4 @@
-"""Keeps the modes of all paths and of the node, and tells of changes."""
+"""Keeps the modes of all paths and of the node, logs their changes, and answers ``/api/v1/mode``."""
 
 from __future__ import annotations
 
@@ -28,24 +28,6 @@ logger = logging.getLogger("novacron.environment")
 SWITCHES_KEPT: Final = 32
 
 
-class ModeChanges:
-    """Yields the mode as it is, then each other one. Who is slow is told of the newest only, so that
-    nothing piles up; who iterates no more holds nothing back."""
-
-    def __init__(self, watch: ModeWatch) -> None:
-        self._watch = watch
-        self._seen: tuple[str, bool] | None = None
-
-    def __aiter__(self) -> ModeChanges:
-        return self
-
-    async def __anext__(self) -> Mode:
-        while (mode := self._watch.mode) and (mode.name, mode.measured) == self._seen:
-            await self._watch.changed.park()
-        self._seen = mode.name, mode.measured
-        return mode
-
-
 class ModeWatch:
     """Made by the environment when something first asks for modes."""
 
@@ -55,7 +37,6 @@ class ModeWatch:
         self._node = NodeTrack(self._rules, settings.mode, trio.current_time())
         self._paths: dict[str, PathTrack] = {}
         self._switches: deque[JsonObject] = deque(maxlen=SWITCHES_KEPT)
-        self.changed = trio.lowlevel.ParkingLot()
         self._show_mode()
 
     @property
@@ -137,7 +118,6 @@ class ModeWatch:
                 "was": before.name,
             },
         )
-        self.changed.unpark_all()
 
     def as_json(self) -> JsonObject:
         """What ``/api/v1/mode`` answers; times as seconds ago."""

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.dwcp.acp.window.core import (
+from novacron.dwcp.acp.window import (
     BUSY_SEGMENTS,
     COUNT_SECONDS,
     FILLED_SECONDS,

@@ -12,11 +12,11 @@ from typing import Any
 import trio
 
 from novacron.config.schema import AmstSettings, HdeSettings
-from novacron.dwcp.amst.links.memory import Faults, MemoryLink, MemoryWire
 from novacron.dwcp.amst.transfers.transfers import SendRequest, Transfer, Transfers
 from novacron.dwcp.hde.blocks.cutting import find_cut
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.retry import RetryPolicy
+from tests.dwcp.amst.memory import Faults, MemoryLink, MemoryWire
 from tests.network.authority import Certificates
 from tests.network.conftest import Node, until
 

@@ -17,7 +17,7 @@ from novacron.dwcp.amst.links.listener import DataListener, open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.rdma import Rdma
 from novacron.dwcp.amst.links.registry import Links
-from novacron.dwcp.amst.links.v1_connections import V1Connections
+from novacron.dwcp.amst.links.v1.connections import V1Connections
 from novacron.dwcp.link import Source, Target
 from novacron.network.session import PeerSession
 from tests.network.conftest import Node
@@ -108,7 +108,7 @@ class Side:
         listener = self._listener = await open_data_listener("127.0.0.1", 0)
         self.relay = Relay(nursery, listener.port)
         await nursery.start(self.relay.serve)
-        v1 = V1Connections(self.node.security.certificates, congestion, nursery)
+        v1 = V1Connections(self.node.security.certificates, nursery)
         self.links = Links(
             self.node.network,
             self.settings,
@@ -119,7 +119,7 @@ class Side:
             book=AddressBook(self._directory / f"{self.id}.json"),
             rdma=self.rdma,
             versions=self.versions,
-            open_v1=v1.keeper,
+            open_v1=v1.supervisor,
             mode_of=self.mode_of,
         )
         nursery.start_soon(self.rdma.run)
@@ -155,10 +155,10 @@ class Side:
             await self._engine.aclose()
         await self.rdma.aclose()
 
-    def keeper(self) -> Any:
+    def supervisor(self) -> Any:
         """Of the only link."""
-        (keeper,) = self.links
-        return keeper
+        (supervisor,) = self.links
+        return supervisor
 
 
 @asynccontextmanager

@@ -9,6 +9,7 @@ import pytest
 from novacron.dwcp.amst.links import wire
 from novacron.dwcp.amst.links.wire import Ack, Frame, FrameError
 from tests.dwcp.amst import reference
+from tests.dwcp.amst.v1_peer import write_hello
 from tests.dwcp.amst.vector_files import FILES, FOLDER, cases_of, text_of
 
 
@@ -67,13 +68,13 @@ def test_a_hello_is_written_up_to_its_tag_and_found_by_its_link(case: dict[str, 
     data = bytes.fromhex(case["bytes"])
     seed = reference.seed(secret, context)
     assert len(data) == wire.HELLO_BYTES
-    assert wire.write_hello(kind, case["stream"], link_id, random, seed) == data[:96]
+    assert write_hello(kind, case["stream"], link_id, random, seed) == data[:96]
     if kind is wire.FrameType.HELLO:
-        assert wire.link_id_of_hello(data) == link_id
-        assert wire.link_id_of_hello(data[:96]) == link_id
+        assert wire.read_hello(data) == (link_id, case["stream"])
+        assert wire.read_hello(data[:96]) == (link_id, case["stream"])
     else:
         with pytest.raises(FrameError, match="a frame of type 2"):
-            wire.link_id_of_hello(data)
+            wire.read_hello(data)
 
 
 @pytest.mark.parametrize("case", cases("sealed"))

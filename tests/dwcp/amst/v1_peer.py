@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.v1 import V1Link, open_link
+from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.wire import Ack, Frame, FrameType
 from novacron.dwcp.link import Source, Target
 from novacron.network.memory import MemoryStream, memory_stream_pair
@@ -77,7 +77,7 @@ async def opened(**options: Any) -> AsyncIterator[tuple[V1Link, Peer]]:
     } | options
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            link = await open_link(near, nursery=nursery, **options)
+            link = V1Link(near, nursery=nursery, **options)
             try:
                 yield link, Peer(far)
             finally:
@@ -107,3 +107,8 @@ class Local:
     def __exit__(self, *exc: object) -> None:
         self.program.close()
         self.link_end.close()
+
+
+def write_hello(kind: int, stream: int, link_id: bytes, random: bytes, seed: int) -> bytes:
+    """A HELLO or HELLO_ACK without its tag. In a node only the engine writes them."""
+    return wire.write_header(Frame(kind, stream=stream, wire_size=32), seed) + link_id + random

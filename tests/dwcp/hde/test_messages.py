@@ -23,7 +23,7 @@ from novacron.dwcp.hde.messages import (
     MessageCodec,
     is_encoded,
 )
-from novacron.dwcp.hde.samples import messages
+from tests.dwcp.hde.samples import messages
 from tests.sampling import examples
 
 CODEC = MessageCodec()

@@ -10,16 +10,14 @@ import pytest
 
 from novacron.dwcp.hde.dictionary import file_of, read_dictionary, shipped_paths
 from novacron.dwcp.hde.errors import TrainingError
-from novacron.dwcp.hde.samples import messages
 from novacron.dwcp.hde.training import (
     DEFAULT_BYTES,
     MIN_SAMPLES,
-    SHIPPED_VERSION,
     gain_of,
     read_samples,
-    shipped_content,
     train,
 )
+from tests.dwcp.hde.samples import SHIPPED_VERSION, messages, shipped_content
 
 SAMPLES = messages(2000, seed=11)
 

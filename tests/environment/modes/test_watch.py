@@ -10,17 +10,16 @@ from typing import Any
 
 import pytest
 import trio
-from trio.testing import MockClock, wait_all_tasks_blocked
+from trio.testing import MockClock
 
 from novacron.config.schema import DetectionSettings, DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Environment
 from novacron.environment.fact import Probe
 from novacron.environment.modes import metrics
-from novacron.environment.modes.track import Mode
 from novacron.environment.path import PathMeasure
 from tests.environment.conftest import FakeView
-from tests.environment.modes.measures import BETWEEN, FAR, NEAR
+from tests.environment.modes.measures import FAR, NEAR
 from tests.environment.test_detection import constant, running
 
 Make = Callable[..., Environment]
@@ -164,46 +163,6 @@ async def test_a_forced_mode_stays_and_tells_what_there_would_be(make: Make) -> 
         found = environment.mode
     assert (found.name, found.forced, found.measured) == ("internet", True, True)
     assert "without it: datacenter" in found.why
-
-
-async def test_who_follows_the_mode_gets_it_at_once_and_then_each_change(
-    make: Make, autojump_clock: MockClock
-) -> None:
-    environment = make(cool_down=5)
-    seen: list[Mode] = []
-
-    async def follow() -> None:
-        async for mode in environment.modes():
-            seen.append(mode)  # noqa: PERF401 - it never ends
-
-    async with running(environment) as nursery:
-        await environment.wait_facts()
-        nursery.start_soon(follow)
-        await wait_all_tasks_blocked()
-        assert [mode.measured for mode in seen] == [False]
-        observe(environment, NEAR)
-        await wait_all_tasks_blocked()
-        observe(environment, NEAR)
-        await wait_all_tasks_blocked()
-        assert [(mode.name, mode.measured) for mode in seen[1:]] == [("datacenter", True)]
-        assert seen[-1] == environment.mode
-
-
-async def test_who_follows_slowly_is_told_of_the_newest_mode_only(
-    make: Make, autojump_clock: MockClock
-) -> None:
-    environment = make(cool_down=1)
-    async with running(environment):
-        await environment.wait_facts()
-        changes = environment.modes()
-        await anext(changes)
-        for found in (NEAR, FAR, BETWEEN, NEAR, FAR):
-            observe(environment, found)
-            await trio.sleep(1.5)
-        assert (await anext(changes)).name == "internet"
-        with trio.move_on_after(10) as scope:
-            await anext(changes)
-        assert scope.cancelled_caught
 
 
 async def test_the_figures_of_paths_are_bounded_and_go_with_the_path(

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 import trio
 
 from novacron._native import tcp
-from novacron.dwcp.acp.classes.core import Policy, classify
+from novacron.dwcp.acp.algorithms import Policy, choose
 from novacron.dwcp.amst.links.congestion import Choice, Congestion
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.wire import HELLO_BYTES
@@ -233,21 +233,19 @@ async def test_dctcp_is_refused_where_the_answering_node_does_not_allow_it(
         assert made.answering.got == "cubic"
 
 
-async def test_a_path_is_classified_by_its_delay_and_its_losses(veth_pair: VethPair) -> None:
+async def test_the_algorithm_follows_delay_and_losses(veth_pair: VethPair) -> None:
     policy = Policy(dctcp=True)
     plain = Congestion("auto")
     for netem, names in (
-        ((), ("datacenter", "mixed")),  # which of the two is a matter of the emulator's speed
-        (("delay", "3ms"), ("mixed",)),
-        (("delay", "40ms"), ("internet",)),
-        (("delay", "4ms", "loss", "20%"), ("mixed",)),
+        ((), ("dctcp", "bbr")),  # which of the two is a matter of the emulator's speed
+        (("delay", "3ms"), ("bbr",)),
+        (("delay", "40ms"), ("bbr",)),
+        (("delay", "4ms", "loss", "20%"), ("bbr",)),
     ):
         wire = open_netem(veth_pair.left, *netem) if netem else nullcontext()
         with wire, both_closed(await connect(veth_pair, plain, plain, listens=False)) as made:
             measure = await exchange(made)
-        found = classify(measure, False, policy)
-        assert found.name in names, found
-        if found.name != "datacenter":
-            assert found.congestion == "bbr"
+        found = choose(measure, False, policy)
+        assert found.congestion in names, found
         if "loss" in netem:
             assert measure.loss > 0

@@ -19,7 +19,7 @@ import trio
 from novacron._native import rdma
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links.native import NativeEngine
-from novacron.dwcp.amst.links.supervision import SETTING_UP
+from novacron.dwcp.amst.links.supervisor import SETTING_UP
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
 from tests.contracts import check_link_control, check_link_objects
@@ -141,7 +141,7 @@ async def connect(a: Side, b: Side, *, usable: tuple[Side, ...]) -> tuple[Any, A
         await until(lambda side=side: side.rdma.usable, PATIENCE)
     near = await a.links.link_to(b.node.address)
     await until(lambda: len(b.links), PATIENCE)
-    return near, b.keeper().link
+    return near, b.supervisor().link
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:

@@ -1,1 +1,6 @@
-"""Links between two nodes: what carries objects and byte streams, over which connections, and how fast."""
+"""Links: the data connections between two nodes, which carry objects and byte streams.
+
+Start at ``registry``. It runs the ``negotiation``, opens a link of the C engine (``native``) or the Python
+fallback (``v1``), and gives it a ``supervisor``, which dials the peer's ``listener``. The engine encrypts
+in ``native/src/nc_amst_encryption.c``.
+"""

@@ -1,7 +1,6 @@
-"""Where the nodes were last reached that this one had links with.
+"""The last address of each node that this node had a link with, kept on disk.
 
-A node started again knows only its seeds by name; a transfer that goes on may be with another one, which
-was given by its address once.
+After a restart a node knows only its seeds, while an interrupted transfer may be with any node.
 """
 
 from __future__ import annotations
@@ -11,10 +10,9 @@ import logging
 from pathlib import Path
 from typing import Final
 
+from novacron.address import host_of, is_address
 from novacron.durable import make_directory, write_durably
-from novacron.environment.ports import AddressInvalidError
 from novacron.network.session import PeerSession
-from novacron.network.transport import split_address
 from novacron.protocol.states import Role
 
 logger = logging.getLogger("novacron.dwcp")
@@ -52,7 +50,7 @@ class AddressBook:
         return self._addresses.get(node_id)
 
     def note(self, node_id: str, address: str) -> bool:
-        """Whether that is news, which :meth:`save` keeps."""
+        """Remember *address*; returns whether the book changed and should be saved."""
         if self._addresses.pop(node_id, None) == address:
             self._addresses[node_id] = address
             return False
@@ -78,7 +76,4 @@ def dialled_at(session: PeerSession) -> str | None:
 def data_host(session: PeerSession) -> str:
     """The host to dial for data: that of the same address, or where the session comes from."""
     address = dialled_at(session) or session.stream.peer_address
-    try:
-        return split_address(address, "network.advertise_address")[0]
-    except AddressInvalidError:
-        return split_address(session.stream.peer_address, "network.advertise_address")[0]
+    return host_of(address if is_address(address) else session.stream.peer_address)

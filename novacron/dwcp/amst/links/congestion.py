@@ -1,9 +1,7 @@
-"""Which congestion control a data connection gets: chosen by the class of its path, set before it is
-made, confirmed when it is, read back."""
+"""Sets the congestion control that ``acp.algorithms`` chooses on a socket, and reads it back."""
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 from collections.abc import Callable
 from typing import Final
@@ -11,8 +9,9 @@ from typing import Final
 import trio
 
 from novacron._native import tcp
-from novacron.dwcp.acp.classes import core
-from novacron.dwcp.acp.classes.core import CHOICES, DATACENTER, DCTCP, PathClass, Policy
+from novacron.address import is_loopback
+from novacron.dwcp.acp import algorithms
+from novacron.dwcp.acp.algorithms import CHOICES, DCTCP, PathClass, Policy
 from novacron.environment.path import PathMeasure
 from novacron.errors import NativeError
 from novacron.record import Record
@@ -20,7 +19,7 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.dwcp")
 
 PERMITTED_FOR: Final = 60.0
-"""Seconds that what the process may use is believed: a module may be loaded, a list changed."""
+"""Seconds for which the permitted algorithms are cached: a module may be loaded, a list changed."""
 
 
 class Choice(Record):
@@ -37,10 +36,10 @@ class Congestion:
     connections keep the kernel's default.
 
     Args:
-      setting: Of ``dwcp.amst.congestion``.
-      dctcp: Of ``dwcp.acp.dctcp``.
-      path: What was measured of the way to a node.
-      mode_of: The network mode of it.
+      setting: ``dwcp.amst.congestion``.
+      dctcp: ``dwcp.acp.dctcp``.
+      path: Returns the measurements of the path to a peer.
+      mode_of: Returns the network mode that holds for a peer.
     """
 
     def __init__(
@@ -67,7 +66,7 @@ class Congestion:
 
     def classify(self, peer: str, host: str) -> PathClass:
         """The path to *peer*, a node's id or nothing, at the address *host*."""
-        return core.classify(self._path(peer), is_same_host(host), self._policy(peer))
+        return algorithms.choose(self._path(peer), is_loopback(host), self._policy(peer))
 
     def apply(self, fd: int, host: str, peer: str = "") -> Choice:
         """Before ``connect``. Never fails: a connection with another algorithm is better than none."""
@@ -75,10 +74,10 @@ class Congestion:
         return self._note(self._set(fd, path.congestion, path))
 
     def confirm(self, fd: int, choice: Choice, peer: str) -> Choice:
-        """When it is connected: what both ends agreed on may not bear what was chosen."""
+        """After ``connect``: leave DCTCP if the connection turns out unfit for it."""
         if not choice.got.startswith(DCTCP):
             return choice
-        wanted, why = self._confirmed(fd, choice.path, peer)
+        wanted, why = self._confirmed(fd, peer)
         if not why:
             return choice
         path = PathClass(choice.path, wanted, why)
@@ -94,7 +93,7 @@ class Congestion:
         wanted, why = self.answer(asked, peer, host)
         got = wanted
         if wanted == DCTCP:
-            got, unfit = self._confirmed(fd, path.name, peer)
+            got, unfit = self._confirmed(fd, peer)
             why = unfit or why
         choice = self._set(fd, got, path)
         return self._note(
@@ -103,7 +102,8 @@ class Congestion:
 
     def answer(self, asked: str, peer: str, host: str) -> tuple[str, str]:
         """What connections that are accepted are to use, and why it is not what was asked for."""
-        return core.accept(asked, self.classify(peer, host), self._policy(peer))
+        short = algorithms.short_and_clean(self._path(peer))
+        return algorithms.accept(asked, self.classify(peer, host), short, self._policy(peer))
 
     def listen(self, fd: int) -> str:
         """Let a listening socket agree on ECN with those who use DCTCP, which the kernel does only
@@ -115,14 +115,14 @@ class Congestion:
             return "this process may not use dctcp"
         return self._set(fd, DCTCP, PathClass("", DCTCP, "")).why
 
-    def _confirmed(self, fd: int, path: str, peer: str) -> tuple[str, str]:
+    def _confirmed(self, fd: int, peer: str) -> tuple[str, str]:
         try:
             found = tcp.info(fd)
         except NativeError as exc:
             return "", exc.what
         rtt = found.min_rtt_us if found.rtt_us else 0
-        measured = path == DATACENTER
-        return core.confirm(
+        measured = bool(algorithms.short_and_clean(self._path(peer)))
+        return algorithms.confirm(
             DCTCP, ecn=found.ecn, rtt_us=rtt, measured=measured, policy=self._policy(peer)
         )
 
@@ -163,10 +163,3 @@ def _permitted() -> frozenset[str]:
         return frozenset(name for name in CHOICES if tcp.permitted(name))
     except NativeError:
         return frozenset()
-
-
-def is_same_host(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host.partition("%")[0]).is_loopback
-    except ValueError:
-        return host == "localhost"

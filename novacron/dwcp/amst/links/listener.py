@@ -1,8 +1,8 @@
-"""Where other nodes connect to for data.
+"""The data port: accepts connections of other nodes and hands them to their links.
 
 A connection says in its first bytes what it is: a TLS ClientHello means protocol version 1, anything
-else has to be the greeting of a link that was agreed on before. Whoever sends neither in time is cut
-off without a word, and the greetings that are awaited at once are bounded.
+else has to be the greeting of a link that was agreed on before. A connection that sends neither in
+time is closed, and the number of connections that have not greeted yet is bounded.
 """
 
 from __future__ import annotations
@@ -15,12 +15,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
-from novacron.dwcp.amst.links.wire import (
-    HELLO_BYTES,
-    FrameError,
-    link_id_of_hello,
-    stream_id_of_hello,
-)
+from novacron.dwcp.amst.links.wire import HELLO_BYTES, FrameError, read_hello
 from novacron.dwcp.errors import StreamDeniedError
 from novacron.environment.listening import Listening, open_listening
 from novacron.environment.ports import Listener
@@ -51,7 +46,7 @@ PrepareStream = Callable[[int, str, bytes, int], object]
 """The same for a stream of a link, by its ids."""
 
 
-class _Places:
+class _PendingGreetings:
     """Counts the greetings that are awaited."""
 
     def __init__(self) -> None:
@@ -97,18 +92,14 @@ class DataListener:
         prepare_stream: PrepareStream | None = None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Args:
-        prepare_stream: Instead of *prepare*, once it is known which stream a connection is.
-        """
-
-        def prepare_link(fd: int, host: str, link_id: bytes, stream: int) -> object:
-            return prepare(fd, host)
-
-        places = _Places()
+        """*prepare_stream*, if given, is called instead of *prepare* for the streams of a link."""
+        prepare_stream = prepare_stream or (lambda fd, host, link_id, stream: prepare(fd, host))
+        callbacks = find_link, serve_tls, prepare, prepare_stream
+        pending = _PendingGreetings()
         async with trio.open_nursery() as nursery:
             task_status.started()
             while True:
-                await places.wait()
+                await pending.wait()
                 try:
                     connection, address = await self._listening.accept()
                 except trio.ClosedResourceError:
@@ -117,20 +108,11 @@ class DataListener:
                     logger.warning("cannot accept data connections: %s", exc.strerror)
                     await trio.sleep(EXHAUSTED_PAUSE)
                     continue
-                if not places.take(address[0]):
+                if not pending.take(address[0]):
                     connection.close()
                     CONNECTIONS_REFUSED.inc("per_address")
                     continue
-                nursery.start_soon(
-                    _greet,
-                    connection,
-                    address,
-                    find_link,
-                    serve_tls,
-                    prepare,
-                    prepare_stream or prepare_link,
-                    places,
-                )
+                nursery.start_soon(_greet, connection, address, *callbacks, pending)
 
     @property
     def filenos(self) -> list[int]:
@@ -147,21 +129,21 @@ async def _greet(
     serve_tls: ServeTls,
     prepare: Prepare,
     prepare_stream: PrepareStream,
-    places: _Places,
+    pending: _PendingGreetings,
 ) -> None:
     refused = "greeting_timeout"
     try:
         with trio.move_on_after(GREETING_TIMEOUT):
             first = await connection.recv(1, socket.MSG_PEEK)
             if first and first[0] == TLS_HANDSHAKE:
-                taken, refused = connection, ""
-                prepare(taken.fileno(), address[0])
+                refused = ""
+                prepare(connection.fileno(), address[0])
             else:
                 refused = await _join_link(connection, address, find_link, prepare_stream)
     except OSError:
         refused = "lost"
     finally:
-        places.leave(address[0])
+        pending.leave(address[0])
         if refused or connection.fileno() < 0:
             connection.close()
     if refused:
@@ -182,7 +164,7 @@ async def _join_link(
             return "lost"
         hello += data
     try:
-        link_id, stream = link_id_of_hello(hello), stream_id_of_hello(hello)
+        link_id, stream = read_hello(hello)
         link = find_link(link_id)
     except FrameError:
         return "not_a_greeting"

@@ -1,4 +1,4 @@
-"""Figures of the transport. No label is a peer, a link or a stream: those are in ``/api/v1/dwcp``."""
+"""Metrics of links. No label is a peer, a link or a stream: those are in ``/api/v1/dwcp``."""
 
 from __future__ import annotations
 

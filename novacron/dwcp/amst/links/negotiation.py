@@ -1,4 +1,4 @@
-"""What two nodes agree on before they move anything, decided without I/O.
+"""The handshake of a link: version, limits, encryption, and the secret of its keys. No I/O.
 
 The node that wants a link asks, the other answers; both asks and answers travel in the mutually
 authenticated session. Each gives 32 random bytes. The keys of the link come from both, and from a
@@ -29,15 +29,14 @@ from novacron.dwcp.messages import (
     pack,
     text,
 )
+from novacron.environment.path import DATACENTER
 from novacron.record import Record
 
 V1: Final = 1
 V3: Final = 3
 MAX_STREAMS: Final = 256
 MAX_WINDOW: Final = 1 << 40
-DATACENTER: Final = "datacenter"
-"""The only mode in which nodes may leave the encryption out."""
-KNOWN_MOVERS: Final = ("rdma",)
+KNOWN_TRANSPORTS: Final = ("rdma",)
 """Besides TCP, which both have. Others a peer offers are not echoed into an operator's status."""
 
 
@@ -95,6 +94,7 @@ class LinkAsk(Message):
     """What may be under way to it."""
     codecs: list[str]
     movers: list[str]
+    """Transports: ``tcp``, ``rdma``."""
     congestion: str
     """TCP congestion control that it uses on the connections it makes; empty: the kernel's own."""
 
@@ -220,7 +220,7 @@ def answer(asked: LinkAsk, abilities: Abilities, *, port: int) -> LinkAnswer:
     codecs = [codec for codec in abilities.codecs if codec in asked.codecs]
     if not codecs:
         raise LinkRefusedError("no codec in common")
-    movers = [mover for mover in abilities.movers if mover in asked.movers] or ["tcp"]
+    movers = [transport for transport in abilities.movers if transport in asked.movers] or ["tcp"]
     encryption = _encrypts(asked.encryption, asked.mode, abilities.encryption, abilities.mode)
     return LinkAnswer(
         version=version,
@@ -253,11 +253,11 @@ def _reductions(
         else:
             side = "asking" if asked.mode != DATACENTER else "answering"
             yield f"encrypted: the {side} node is not in datacenter mode"
-    for mover in sorted({*asked.movers, *abilities.movers} - {"tcp"}):
-        if mover not in abilities.movers and mover in KNOWN_MOVERS:
-            yield f"no {mover}: the answering node has none"
-        elif mover not in asked.movers:
-            yield f"no {mover}: the asking node has none"
+    for transport in sorted({*asked.movers, *abilities.movers} - {"tcp"}):
+        if transport not in abilities.movers and transport in KNOWN_TRANSPORTS:
+            yield f"no {transport}: the answering node has none"
+        elif transport not in asked.movers:
+            yield f"no {transport}: the asking node has none"
     for what, asks, answers in (
         ("streams", asked.max_streams, abilities.max_streams),
         ("bytes a chunk", asked.chunk_bytes, abilities.chunk_bytes),
@@ -283,7 +283,7 @@ def agreed_by_asker(asked: LinkAsk, answered: LinkAnswer) -> Agreement:
     elif not set(answered.codecs) <= set(asked.codecs):
         fault = "it chose a codec that was not offered"
     elif not set(answered.movers) <= {*asked.movers, "tcp"}:
-        fault = "it chose a mover that was not offered"
+        fault = "it chose a transport that was not offered"
     if fault:
         raise LinkRefusedError("the other node's answer does not fit what was asked", why=fault)
     return _agreement(
@@ -323,6 +323,7 @@ def first_streams(wanted: int, mode: str, *, same_host: bool) -> int:
 
 
 def _encrypts(asks: bool, asker_mode: str, answers: bool, answerer_mode: str) -> bool:
+    """Encryption is left out only if both nodes turn it off and both are in datacenter mode."""
     both_off = not asks and not answers
     return not (both_off and asker_mode == answerer_mode == DATACENTER)
 

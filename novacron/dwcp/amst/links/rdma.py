@@ -1,4 +1,4 @@
-"""RDMA on this node: the device, and why it is not used where it is not."""
+"""The node's RDMA device: opens it, notices its removal, and connects channels for links."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from novacron.network.session import PeerSession
 logger = logging.getLogger("novacron.dwcp")
 
 SLAB_BYTES: Final = 16 * 1024 * 1024
-"""Of registered memory in each direction of a channel: enough to keep a fast link busy while a frame is
+"""Registered memory in each direction of a channel: enough to keep a fast link busy while a frame is
 sealed, little enough to be locked quickly."""
 MOST_SLOTS: Final = 32
 LEAST_SLOTS: Final = 4
@@ -54,9 +54,8 @@ class Rdma:
         return self._device.name if self._device is not None else ""
 
     async def run(self) -> None:
-        """Open the device, and see to it that one that was removed is let go: some drivers keep whoever
-        removes a device waiting for those who have it open. Returns where there is none to begin with,
-        and after :meth:`aclose`."""
+        """Open the device, and close it when it is removed: some drivers block the removal until then.
+        Returns if there is no device to begin with, and after :meth:`aclose`."""
         with self._running:
             await self._open()
             while (device := self._device) is not None:

@@ -1,6 +1,6 @@
 """The links of a node, at most one with each other node.
 
-Whoever needs one first asks for it. The asking node dials the connections and decides how many there
+The node that needs a link first asks for it. It dials the connections and decides how many there
 are; both may send. A link outlives the loss of any connection, and of all for a while; it ends when
 nothing moves on it any more, when no connection could be had for too long, or when the other node says
 so or asks for a new one, which only a node that lost the old one does.
@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import trio
 
+from novacron.address import is_loopback
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.amst.links import negotiation
 from novacron.dwcp.amst.links.address_book import AddressBook, data_host, dialled_at
-from novacron.dwcp.amst.links.congestion import Congestion, is_same_host
-from novacron.dwcp.amst.links.link_entry import LinkEntry
+from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.dwcp.amst.links.metrics import LINKS, LINKS_ENDED, LINKS_OPENED
-from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
+from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.negotiation import (
     Abilities,
     Agreement,
@@ -31,8 +31,7 @@ from novacron.dwcp.amst.links.negotiation import (
     RdmaOffer,
 )
 from novacron.dwcp.amst.links.rdma import Rdma, connect, offer_of
-from novacron.dwcp.amst.links.returns import Returns
-from novacron.dwcp.amst.links.supervision import NativeSupervisor, Supervisor
+from novacron.dwcp.amst.links.supervisor import NativeSupervisor, Supervisor
 from novacron.dwcp.errors import (
     CONFLICT,
     DwcpUnavailableError,
@@ -40,14 +39,14 @@ from novacron.dwcp.errors import (
     LinkLostError,
     LinkRefusedError,
     PeerUnreachableError,
-    no_link,
-    started_again,
 )
+from novacron.dwcp.link import Link
 from novacron.dwcp.messages import from_wire, pack, unpack
 from novacron.errors import DwcpError, NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import PeerUnknownError
 from novacron.network.session import PeerSession
+from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp")
 
@@ -62,6 +61,21 @@ SAME_HOST_BPS: Final = 4 << 30
 """What a link on one host is expected to take, in bytes a second, until it was measured: memory."""
 CLOSE_TIMEOUT: Final = 1.0
 """For telling it that a link is closed, which it would find out anyway."""
+CHECK_EVERY: Final = 1.0
+"""Seconds between checks that there is a session with the peer of every link."""
+RECONNECT_PAUSE: Final = 2.0
+"""Seconds from a failure to reach such a peer to the next attempt."""
+
+
+class LinkEntry(Record):
+    peer: str
+    boot_id: str
+    agreement: Agreement
+    supervisor: Supervisor
+    asked: bool
+    """This node asked for the link."""
+    opened_at: float
+    ended: trio.Event
 
 
 class Links:
@@ -80,14 +94,14 @@ class Links:
         rdma: Rdma,
         versions: tuple[int, ...],
         codecs: tuple[str, ...] = ("raw",),
-        open_v1: Callable[..., Any] | None = None,
+        open_v1: Callable[[str, Agreement, str, int, bool], Awaitable[Supervisor]],
         mode_of: Callable[[str], str] | None = None,
         acp: AcpSettings | None = None,
     ) -> None:
         """Args:
         acp: None: what links send is not paced.
-        mode: As configured: what a node leaves out because of its mode takes an operator's word.
-        mode_of: The mode of the path to a peer as it is now, for what may be wrong without harm.
+        mode: ``dwcp.mode``. Only the configured mode can turn encryption off, never a measured one.
+        mode_of: The present mode of the path to a peer; it chooses the first number of streams.
         """
         self._network = network
         self._settings = settings
@@ -142,7 +156,7 @@ class Links:
             )
         return session
 
-    async def link_to(self, node: str) -> Any:
+    async def link_to(self, node: str) -> Link:
         """The link with *node*, agreed on now if there is none. It stays this registry's.
 
         Raises:
@@ -155,30 +169,30 @@ class Links:
         peer = session.node_id
         while True:
             entry = self._by_peer.get(peer)
-            if entry is not None and entry.keeper.over:
+            if entry is not None and entry.supervisor.over:
                 await entry.ended.wait()
                 continue
             if entry is not None and self._current(entry, session):
-                return await entry.keeper.ready()
+                return await entry.supervisor.ready()
             pending = self._asking.get(peer)
             if pending is None:
                 break
             await pending.wait()
-        return await (await self._ask(session)).keeper.ready()
+        return await (await self._ask(session)).supervisor.ready()
 
-    def find(self, link_id: bytes) -> Any | None:
+    def find(self, link_id: bytes) -> Link | None:
         """The link of that id, while it is open."""
         entry = self._by_id.get(link_id)
-        return entry.keeper.link if entry is not None else None
+        return entry.supervisor.link if entry is not None else None
 
     def accept(self, fd: int, host: str, link_id: bytes, stream_id: int) -> None:
         """A connection to the data listener that says it is that stream."""
         entry = self._by_id.get(link_id)
-        if entry is not None and isinstance(entry.keeper, NativeSupervisor):
-            entry.keeper.accept(fd, host, stream_id)
+        if entry is not None and isinstance(entry.supervisor, NativeSupervisor):
+            entry.supervisor.accept(fd, host, stream_id)
 
     def __iter__(self) -> Iterator[Supervisor]:
-        return (entry.keeper for entry in list(self._by_id.values()))
+        return (entry.supervisor for entry in list(self._by_id.values()))
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -191,10 +205,9 @@ class Links:
         self._nursery = nursery
         self._port = port
         self._network.register_handler("amst.link", self._answer)
-        self._network.register_handler("amst.close", self._hear_close)
+        self._network.register_handler("amst.close", self._answer_close)
         self._network.register_handler("amst.rdma", self._answer_rdma)
-        returns = Returns(self._network, self.session_with, nursery)
-        nursery.start_soon(returns.run, lambda: list(self._by_peer), self._see)
+        nursery.start_soon(self._watch_sessions, nursery)
 
     async def aclose(self) -> None:
         """End every link. Harmless when repeated."""
@@ -202,7 +215,7 @@ class Links:
         for method in ("amst.link", "amst.close", "amst.rdma"):
             self._network.remove_handler(method)
         for entry in list(self._by_id.values()):
-            entry.keeper.end(LinkLostError("the link was closed", why="the node stops"))
+            entry.supervisor.end(LinkLostError("the link was closed", why="the node stops"))
         for entry in list(self._by_id.values()):
             await entry.ended.wait()
 
@@ -213,7 +226,7 @@ class Links:
                 "protocol": entry.agreement.version,
                 "encrypted": entry.agreement.version == negotiation.V1
                 or entry.agreement.encryption,
-                "mover": entry.keeper.link.mover if entry.keeper.link is not None else None,
+                "mover": entry.supervisor.link.mover if entry.supervisor.link is not None else None,
                 "chunk_bytes": entry.agreement.chunk_bytes,
                 "send_window_bytes": entry.agreement.send_window,
                 "why": entry.agreement.why,
@@ -222,15 +235,15 @@ class Links:
                     "got": "off",
                     "why": "protocol version 1 has none",
                 },
-                **entry.keeper.statistics(),
+                **entry.supervisor.statistics(),
             }
             for entry in self._by_id.values()
         ]
 
-    # Agreeing ----------------------------------------------------------------------------------
+    # Negotiation -------------------------------------------------------------------------------
 
     def _current(self, entry: LinkEntry, session: PeerSession) -> bool:
-        """A link with an earlier run of the other node is none."""
+        """Whether the other node has not restarted since the link was opened."""
         return session.peer is None or entry.boot_id == session.peer.boot_id
 
     async def _ask(self, session: PeerSession) -> LinkEntry:
@@ -238,14 +251,14 @@ class Links:
         self._check_room()
         done = self._asking[peer] = trio.Event()
         try:
-            asked = negotiation.ask(self._able(session))
+            asked = negotiation.ask(self._abilities_for(session))
             try:
                 body = await session.request("amst.link", pack(asked), within=ASK_TIMEOUT)
             except NetworkError as exc:
                 entry = await self._their_link(session, exc)
                 if entry is not None:
                     return entry
-                raise no_link(peer, exc) from exc
+                raise _no_link(peer, exc) from exc
             answered = unpack(LinkAnswer, body)
             agreement = negotiation.agreed_by_asker(asked, answered)
             entry = await self._open(session, asked, answered, agreement, initiator=True)
@@ -289,17 +302,19 @@ class Links:
         if self._crosses(session, old):
             raise LinkConflictError(CONFLICT, why="this one's ask stands")
         if old is not None:
-            old.keeper.end(
+            old.supervisor.end(
                 LinkLostError("the link was lost", why="the other node opened a new one")
             )
             await old.ended.wait()
         self._check_room()
-        answered = negotiation.answer(asked, self._able(session, asked.congestion), port=self._port)
+        answered = negotiation.answer(
+            asked, self._abilities_for(session, asked.congestion), port=self._port
+        )
         agreement = negotiation.agreed_by_answerer(asked, answered)
         await self._open(session, asked, answered, agreement, initiator=False)
         return pack(answered)
 
-    def _able(self, session: PeerSession, asked: str | None = None) -> Abilities:
+    def _abilities_for(self, session: PeerSession, asked: str | None = None) -> Abilities:
         """*asked*: the congestion control that the other end uses, where it asked."""
         peer, host = session.node_id, data_host(session)
         able = self._abilities._replace(
@@ -331,16 +346,16 @@ class Links:
         host = data_host(session)
         version_1 = agreement.version == negotiation.V1
         if version_1:
-            keeper = await self._open_v1_keeper(session, agreement, host, answered.port, initiator)
+            supervisor = await self._open_v1(peer, agreement, host, answered.port, initiator)
         else:
-            keeper = self._open_v3_keeper(
-                peer, asked, answered, agreement, host, initiator=initiator
-            )
+            supervisor = self._open_v3(peer, asked, answered, agreement, host, initiator=initiator)
         boot_id = session.peer.boot_id if session.peer is not None else ""
-        entry = LinkEntry(peer, boot_id, agreement, keeper, asked=initiator)
+        entry = LinkEntry(
+            peer, boot_id, agreement, supervisor, initiator, trio.current_time(), trio.Event()
+        )
         old = self._by_peer.get(peer)
         if old is not None:
-            old.keeper.end(started_again())
+            old.supervisor.end(_started_again())
         self._by_peer[peer] = entry
         self._by_id[agreement.link_id] = entry
         LINKS_OPENED.inc(str(agreement.version), "initiator" if initiator else "acceptor")
@@ -352,7 +367,7 @@ class Links:
             "encrypted" if version_1 or agreement.encryption else "not encrypted",
             extra={"peer": peer, "why": agreement.why},
         )
-        self._nursery.start_soon(self._keep, entry)
+        self._nursery.start_soon(self._supervise, entry)
         self._opened.unpark_all()
         address = dialled_at(session)
         if address is not None and self._book.note(peer, address):
@@ -362,7 +377,7 @@ class Links:
                 logger.warning("the address of node %s cannot be kept: %s", peer, exc)
         return entry
 
-    def _open_v3_keeper(
+    def _open_v3(
         self,
         peer: str,
         asked: LinkAsk,
@@ -388,10 +403,14 @@ class Links:
                 send_window=agreement.send_window,
                 receive_window=agreement.receive_window,
                 codecs=agreement.codecs,
-                link_bps=SAME_HOST_BPS if is_same_host(host) else self._congestion.rate(peer),
+                link_bps=SAME_HOST_BPS if is_loopback(host) else self._congestion.rate(peer),
             )
         finally:
             negotiation.wipe(secret)
+
+        async def dial_rdma(stream_id: int) -> None:
+            await self._rdma.dial(await self.session_with(peer), link, stream_id)
+
         return NativeSupervisor(
             link,
             host=host,
@@ -400,60 +419,47 @@ class Links:
             settings=self._settings,
             max_streams=agreement.max_streams,
             start=negotiation.first_streams(
-                self._settings.streams_start, self._mode_of(peer), same_host=is_same_host(host)
+                self._settings.streams_start, self._mode_of(peer), same_host=is_loopback(host)
             ),
             congestion=self._congestion,
             acp=self._acp,
             peer_congestion=agreement.congestion,
-            dial_rdma=self._rdma_dialler(peer, link) if "rdma" in agreement.movers else None,
+            dial_rdma=dial_rdma if "rdma" in agreement.movers else None,
             rdma_why=self._rdma.why or "the other node has none",
         )
-
-    async def _open_v1_keeper(
-        self, session: PeerSession, agreement: Agreement, host: str, port: int, initiator: bool
-    ) -> Supervisor:
-        if self._open_v1 is None:
-            raise DwcpUnavailableError("this node does not speak protocol version 1")
-        keeper: Supervisor = await self._open_v1(session.node_id, agreement, host, port, initiator)
-        return keeper
-
-    def _rdma_dialler(self, peer: str, link: NativeLink) -> Callable[[int], Awaitable[None]]:
-        async def dial(stream_id: int) -> None:
-            """Raises NovaCronError: RDMA cannot be used with this node."""
-            await self._rdma.dial(await self.session_with(peer), link, stream_id)
-
-        return dial
 
     async def _answer_rdma(self, session: PeerSession, body: bytes) -> bytes:
         asked = unpack(RdmaAsk, body)
         entry = self._by_id.get(asked.link)
-        keeper = entry.keeper if entry is not None and entry.peer == session.node_id else None
-        if not isinstance(keeper, NativeSupervisor):
+        supervisor = (
+            entry.supervisor if entry is not None and entry.peer == session.node_id else None
+        )
+        if not isinstance(supervisor, NativeSupervisor):
             raise LinkRefusedError("there is no such link")
         try:
-            channel = await self._rdma.open_channel(keeper.link.max_chunk_bytes)
+            channel = await self._rdma.open_channel(supervisor.link.max_chunk_bytes)
             try:
                 answer = pack(offer_of(channel))
                 await connect(channel, from_wire(RdmaOffer, asked.offer))
             except BaseException:
                 channel.close()
                 raise
-            keeper.expect_rdma(asked.stream)
-            keeper.link.add_rdma(channel, asked.stream)
+            supervisor.expect_rdma(asked.stream)
+            supervisor.link.add_rdma(channel, asked.stream)
         except NovaCronError as exc:
-            keeper.lose_rdma(str(exc))
+            supervisor.lose_rdma(str(exc))
             raise
         return answer
 
-    # Keeping -----------------------------------------------------------------------------------
+    # Supervision -------------------------------------------------------------------------------
 
-    async def _keep(self, entry: LinkEntry) -> None:
+    async def _supervise(self, entry: LinkEntry) -> None:
         reason: DwcpError = LinkLostError("the link was closed")
         try:
-            reason = await entry.keeper.run()
+            reason = await entry.supervisor.run()
         finally:
             with trio.CancelScope(shield=True):
-                await entry.keeper.aclose()
+                await entry.supervisor.aclose()
             if self._by_peer.get(entry.peer) is entry:
                 del self._by_peer[entry.peer]
             self._by_id.pop(entry.agreement.link_id, None)
@@ -461,24 +467,39 @@ class Links:
             entry.ended.set()
         LINKS_ENDED.inc(reason.code.rpartition(".")[2])
         logger.info("link with %s ended: %s", entry.peer, reason, extra={"peer": entry.peer})
-        await self._tell_closed(entry, str(reason))
+        await self._send_close(entry, str(reason))
 
-    def _see(self, session: PeerSession) -> None:
-        """A link with a node that was started again since cannot go on, and what moves on it should
-        not wait for its time to run out."""
-        entry = self._by_peer.get(session.node_id)
-        if entry is not None and not self._current(entry, session):
-            entry.keeper.end(started_again())
+    async def _watch_sessions(self, nursery: trio.Nursery) -> None:
+        """End a link as soon as its peer has restarted, so that transfers need not wait for a timeout.
+        Only a session reveals a restart, and nothing else reconnects to a peer that is not a seed."""
+        reconnecting: set[str] = set()
+
+        async def reconnect(peer: str) -> None:
+            try:
+                await self.session_with(peer)
+            except NovaCronError:
+                await trio.sleep(RECONNECT_PAUSE)
+            reconnecting.discard(peer)
+
+        while True:
+            await trio.sleep(CHECK_EVERY)
+            for peer, entry in self._by_peer.items():
+                session = self._network.session(peer)
+                if session is None and peer not in reconnecting:
+                    reconnecting.add(peer)
+                    nursery.start_soon(reconnect, peer)
+                elif session is not None and not self._current(entry, session):
+                    entry.supervisor.end(_started_again())
 
     def expel(self, peer: str, error: NovaCronError) -> None:
         """End the link with a node that is not to be served any more."""
         entry = self._by_peer.get(peer)
         if entry is not None:
-            entry.keeper.end(LinkLostError("the link was closed", why=str(error)))
+            entry.supervisor.end(LinkLostError("the link was closed", why=str(error)))
 
-    async def _tell_closed(self, entry: LinkEntry, why: str) -> None:
+    async def _send_close(self, entry: LinkEntry, why: str) -> None:
         session = self._network.session(entry.peer)
-        if session is None or entry.keeper.heard_close:
+        if session is None or entry.supervisor.heard_close:
             return
         try:
             message = LinkClose(link=entry.agreement.link_id, why=why[:200])
@@ -486,15 +507,33 @@ class Links:
         except NovaCronError:
             return  # it notices by itself
 
-    async def _hear_close(self, session: PeerSession, body: bytes) -> bytes:
+    async def _answer_close(self, session: PeerSession, body: bytes) -> bytes:
         message = unpack(LinkClose, body)
         entry = self._by_id.get(message.link)
         if entry is not None and entry.peer == session.node_id:
-            entry.keeper.heard_close = True
-            entry.keeper.end(LinkLostError("the other node closed the link", why=message.why))
+            entry.supervisor.heard_close = True
+            entry.supervisor.end(LinkLostError("the other node closed the link", why=message.why))
         return b""
 
     def _count(self) -> None:
         versions = [entry.agreement.version for entry in self._by_id.values()]
         for version in (negotiation.V1, negotiation.V3):
             LINKS.set(versions.count(version), str(version))
+
+
+def _no_link(peer: str, exc: NetworkError) -> DwcpError:
+    """The error for a link request that failed with *exc*."""
+    status = getattr(exc, "status", None)
+    if status == 1:  # STATUS_UNKNOWN_METHOD
+        return LinkRefusedError(
+            f"node {peer} does not move data",
+            why="its DWCP component does not run",
+            remedy="see `novacron components` there",
+        )
+    if status is not None:
+        return LinkRefusedError(f"node {peer} does not want a link", why=exc.why)
+    return PeerUnreachableError(f"no link with node {peer}", why=str(exc))
+
+
+def _started_again() -> LinkLostError:
+    return LinkLostError("the link was lost", why="the other node was started again")

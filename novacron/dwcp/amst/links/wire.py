@@ -8,15 +8,13 @@ order and the same reasons; ``tests/vectors/amst/`` holds both to the same bytes
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
 from struct import Struct
 from struct import error as StructError
 from typing import ClassVar, Final, TypeAlias
 from zlib import crc32
 
-from novacron.dwcp.amst.links.numbers import AckKind as AckKind
-from novacron.dwcp.amst.links.numbers import ErrorNumber as ErrorNumber
-from novacron.dwcp.amst.links.numbers import FrameType as FrameType
 from novacron.errors import DwcpError, LocalProtocolError, RemoteProtocolError
 from novacron.record import Record
 
@@ -62,7 +60,60 @@ _NO_RESERVED_4: Final = bytes(4)
 _NO_RESERVED_3: Final = bytes(3)
 
 
-_HELLOS: Final = frozenset({FrameType.HELLO, FrameType.HELLO_ACK})
+class FrameType(enum.IntEnum):
+    HELLO = 1
+    """The initiator's first on a connection."""
+    HELLO_ACK = 2
+    """The acceptor's answer."""
+    DATA = 3
+    """A chunk of an object, at its offset."""
+    ZERO = 4
+    """A run of zero bytes of an object, at its offset; the payload is its length."""
+    ACK = 5
+    """1 to 127 acknowledgements."""
+    SEGMENT = 6
+    """A piece of a byte stream, at its place."""
+    END = 7
+    """The end of a byte stream, at its length."""
+    BYE = 8
+    """The sender sends nothing more on this connection."""
+
+
+class AckKind(enum.IntEnum):
+    CHUNK = 1
+    """The chunk at the offset is written; the value is its size in bytes."""
+    ZERO = 2
+    """The zero run at the offset is noted; the value is its size in bytes."""
+    SEGMENT = 3
+    """The segment at the offset arrived; the value is its size in bytes, or 0: it is the END."""
+    READ = 4
+    """Everything of the byte stream before the offset left the receiver."""
+    REFUSED = 5
+    """The object failed at the receiver; the value is an :class:`ErrorNumber`, the offset an errno of
+    Linux or 0."""
+    BASE = 6
+    """The chunk at the offset is a delta against a base that is not here, and was not taken; the value
+    is its size in bytes."""
+
+
+class ErrorNumber(enum.IntEnum):
+    """Why a receiver refused an object. A number that is not here is read as SYSTEM."""
+
+    SYSTEM = 1
+    MEMORY = 2
+    UNAVAILABLE = 3
+    DENIED = 4
+    INVALID = 5
+    NOT_FOUND = 6
+    LIMIT = 7
+    PROTOCOL = 8
+    INTEGRITY = 9
+    CLOSED = 10
+    TIMEOUT = 11
+
+    @classmethod
+    def _missing_(cls, value: object) -> ErrorNumber:
+        return cls.SYSTEM
 
 
 class FrameError(DwcpError, RemoteProtocolError):
@@ -84,9 +135,11 @@ class FrameMisuseError(DwcpError, LocalProtocolError):
 
 
 class Frame(Record):
-    """A header. Sizes and offsets are bytes."""
+    """A header, its fields in the order of the wire. Sizes and offsets are bytes."""
 
     type: int
+    flags: int = 0
+    codec: int = 0
     stream: int = 0
     epoch: int = 0
     sequence: int = 0
@@ -97,8 +150,6 @@ class Frame(Record):
     """Content before the codec, of DATA and SEGMENT; 0 in all others."""
     wire_size: int = 0
     """What follows the header, the content's checksum included, the tag not."""
-    flags: int = 0
-    codec: int = 0
     base: int = 0
 
 
@@ -122,62 +173,27 @@ def write_header(frame: Frame, seed: int, max_chunk: int = MAX_CHUNK_BYTES) -> b
     if fault := _fault(frame, max_chunk):
         raise FrameMisuseError("cannot send a frame", why=fault)
     try:
-        fields = _HEADER.pack(
-            MAGIC,
-            VERSION,
-            frame.type,
-            frame.flags,
-            frame.codec,
-            frame.stream,
-            frame.epoch,
-            frame.sequence,
-            frame.object,
-            frame.generation,
-            frame.offset,
-            frame.raw_size,
-            frame.wire_size,
-            frame.base,
-            _NO_RESERVED_8,
-        )
+        fields = _HEADER.pack(MAGIC, VERSION, *frame, _NO_RESERVED_8)
         return fields + _U32.pack(crc32(fields, seed))
     except (StructError, OverflowError) as exc:
         raise FrameMisuseError("cannot send a frame", why=str(exc)) from exc
 
 
-def read_header(data: Data, seed: int, max_chunk: int = MAX_CHUNK_BYTES) -> Frame:
+def read_header(data: Data, seed: int | None, max_chunk: int = MAX_CHUNK_BYTES) -> Frame:
     """The frame of a header, checked as far as that goes without its payload.
 
     Args:
       data: Exactly 64 bytes.
-      seed: What the link's checksums begin with.
+      seed: What the link's checksums begin with; None where the link is not known yet.
       max_chunk: Bytes of content agreed on.
 
     Raises:
       FrameError: it is none, or not of this link.
     """
-    return _read_header(bytes(data), seed, max_chunk)
-
-
-def _read_header(header: bytes, seed: int | None, max_chunk: int) -> Frame:
+    header = bytes(data)
     if len(header) != HEADER_BYTES:
         raise _refused(f"a header of {len(header)} bytes")
-    (
-        magic,
-        version,
-        kind,
-        flags,
-        codec,
-        stream,
-        epoch,
-        sequence,
-        number,
-        generation,
-        offset,
-        raw_size,
-        wire_size,
-        base,
-        reserved,
-    ) = _HEADER.unpack_from(header)
+    magic, version, *fields, reserved = _HEADER.unpack_from(header)
     # Magic and version come before the checksum: another version may keep it elsewhere.
     if magic != MAGIC:
         raise _refused(f"not a frame: it begins with {magic:08x}")
@@ -189,22 +205,10 @@ def _read_header(header: bytes, seed: int | None, max_chunk: int) -> Frame:
             raise _refused("a header whose checksum does not hold, or of another link")
     if reserved != _NO_RESERVED_8:
         raise _refused("a header whose reserved bytes are in use")
-    frame = Frame(
-        kind,
-        stream,
-        epoch,
-        sequence,
-        number,
-        generation,
-        offset,
-        raw_size,
-        wire_size,
-        flags,
-        codec,
-        base,
-    )
+    frame = Frame(*fields)
     if fault := _fault(frame, max_chunk):
-        raise _refused(f"{fault} (type {kind}, sizes {raw_size} and {wire_size}, offset {offset})")
+        sizes = f"{frame.raw_size} and {frame.wire_size}"
+        raise _refused(f"{fault} (type {frame.type}, sizes {sizes}, offset {frame.offset})")
     return frame
 
 
@@ -414,23 +418,11 @@ def _fault_of_ack(ack: Ack) -> str:
 # --- Hello ------------------------------------------------------------------------------------
 
 
-def write_hello(kind: FrameType, stream: int, link_id: bytes, random: bytes, seed: int) -> bytes:
-    """Header and payload of a HELLO or HELLO_ACK: the 96 bytes that its tag covers, without it.
+def read_hello(hello: Data) -> tuple[bytes, int]:
+    """The ids of the link and of the stream that a new connection claims to be.
 
-    Raises:
-      FrameMisuseError: *link_id* or *random* has not 16 bytes.
-    """
-    if kind not in _HELLOS or (len(link_id), len(random)) != (LINK_ID_BYTES, HELLO_RANDOM_BYTES):
-        raise FrameMisuseError("cannot send a hello", why="it has 16 bytes of id, 16 of random")
-    header = write_header(Frame(kind, stream, wire_size=HELLO_PAYLOAD_BYTES), seed)
-    return header + link_id + random
-
-
-def link_id_of_hello(hello: Data) -> bytes:
-    """The 16 bytes that name the link a new connection asks for.
-
-    The tag and the header's checksum are not checked: what they are checked with belongs to the
-    link. Whoever has found the link by this id does that before it believes the rest.
+    The tag and the header's checksum are not checked: that takes the link's keys, so the engine
+    does it when it is given the connection.
 
     Args:
       hello: A HELLO from its first byte on, at least the 96 bytes before its tag.
@@ -441,13 +433,7 @@ def link_id_of_hello(hello: Data) -> bytes:
     data = bytes(hello)
     if len(data) < HEADER_BYTES + HELLO_PAYLOAD_BYTES:
         raise _refused(f"a hello of {len(data)} bytes")
-    frame = _read_header(data[:HEADER_BYTES], None, MAX_CHUNK_BYTES)
+    frame = read_header(data[:HEADER_BYTES], None, MAX_CHUNK_BYTES)
     if frame.type != FrameType.HELLO:
         raise _refused(f"a connection that begins with a frame of type {frame.type}")
-    return data[HEADER_BYTES : HEADER_BYTES + LINK_ID_BYTES]
-
-
-def stream_id_of_hello(hello: Data) -> int:
-    """The stream that a new connection is, as far as that can be told before the link proves it.
-    Raises FrameError: it is no header."""
-    return _read_header(bytes(hello)[:HEADER_BYTES], None, MAX_CHUNK_BYTES).stream
+    return data[HEADER_BYTES : HEADER_BYTES + LINK_ID_BYTES], frame.stream

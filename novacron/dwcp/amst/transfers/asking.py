@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final, Protocol, TypeVar
 
+from novacron.address import is_loopback
 from novacron.dwcp import errors
 from novacron.dwcp.amst.links.address_book import data_host
-from novacron.dwcp.amst.links.congestion import is_same_host
 from novacron.dwcp.amst.transfers.bodies import Bodies
 from novacron.dwcp.amst.transfers.messages import Trouble, pack, unpack
 from novacron.dwcp.errors import PeerUnreachableError, TransferRefusedError
@@ -114,7 +114,7 @@ class Asking:
     def on_this_host(self, peer: str) -> bool:
         """Whether *peer* is a node of this host, going by its session."""
         session = self._sessions.session(peer)
-        return session is not None and is_same_host(data_host(session))
+        return session is not None and is_loopback(data_host(session))
 
 
 def _refusal(peer: str, exc: RequestFailedError) -> DwcpError:

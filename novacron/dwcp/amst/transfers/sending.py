@@ -37,8 +37,8 @@ from novacron.dwcp.errors import (
 from novacron.dwcp.hde.choice import chosen
 from novacron.dwcp.hde.report import CodingReport
 from novacron.dwcp.link import Link
-from novacron.dwcp.rates import Bucket
 from novacron.errors import NetworkError, NovaCronError
+from novacron.rates import Bucket
 from novacron.retry import Backoff
 
 logger = logging.getLogger("novacron.dwcp.transfers")

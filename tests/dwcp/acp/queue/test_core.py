@@ -208,6 +208,6 @@ def test_whatever_is_measured_the_verdict_is_one(fairness: str, samples: list[Sa
 
 
 def test_an_interval_is_what_a_node_takes() -> None:
-    from novacron.dwcp.acp import steering
+    from novacron.dwcp.acp import pacer
 
-    assert steering.INTERVAL == INTERVAL
+    assert pacer.INTERVAL == INTERVAL

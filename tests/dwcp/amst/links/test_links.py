@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.dwcp.amst.links import registry, returns, supervision
+from novacron.dwcp.amst.links import registry
 from novacron.dwcp.amst.links.metrics import LINKS_ENDED, STREAMS
 from novacron.dwcp.errors import LinkLostError, LinkRefusedError, PeerUnreachableError
 from novacron.network.errors import PeerUnknownError
@@ -31,8 +31,8 @@ def make_side(certificates: Callable[[int], Certificates], tmp_path: Path) -> Ma
 
 def peer_link(side: Side) -> Any:
     """Its end of the only link, if there is one."""
-    keepers = list(side.links)
-    return keepers[0].link if keepers else None
+    supervisors = list(side.links)
+    return supervisors[0].link if supervisors else None
 
 
 async def test_a_link_is_there_when_asked_for_and_carries_both_ways(make_side: MakeSide) -> None:
@@ -131,7 +131,7 @@ async def test_two_nodes_that_ask_at_once_end_with_one_link(
             await move(found[a.id], found[b.id], 100_000)
             assert found[a.id] is peer_link(a)
             assert found[b.id] is peer_link(b)
-            a.keeper().end(LinkLostError("next round"))
+            a.supervisor().end(LinkLostError("next round"))
             await until(lambda: not len(a.links) and not len(b.links))
 
 
@@ -249,13 +249,13 @@ async def test_how_a_link_starts_follows_the_mode_of_its_path_and_what_is_agreed
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A mode that was only measured leaves no encryption out, however near the other node is."""
-    monkeypatch.setattr(registry, "is_same_host", lambda host: False)
+    monkeypatch.setattr(registry, "is_loopback", lambda host: False)
     a, b = make_side(1, encryption="off"), make_side(2, encryption="off")
     modes = {b.id: "datacenter"}
     a.mode_of = modes.__getitem__
     async with sides(a, b):
         first = await a.links.link_to(b.node.address)
-        assert a.keeper().statistics()["streams_wanted"] == 4
+        assert a.supervisor().statistics()["streams_wanted"] == 4
         other = await until(lambda: peer_link(b))
         # What moves goes on moving on the link that is there.
         modes[b.id] = "internet"
@@ -266,7 +266,7 @@ async def test_how_a_link_starts_follows_the_mode_of_its_path_and_what_is_agreed
         await until(lambda: not len(a.links) and not len(b.links))
         again = await a.links.link_to(b.id)
         assert again is not first
-        assert a.keeper().statistics()["streams_wanted"] == 8
+        assert a.supervisor().statistics()["streams_wanted"] == 8
         assert again.encrypted
 
 
@@ -287,7 +287,7 @@ async def test_a_lost_connection_is_replaced_and_nothing_is_lost_with_it(
                 await trio.sleep(0.05)
                 b.relay.cut(1)
         await until(lambda: b.relay.accepted > 4)
-        await until(lambda: a.keeper()._open)
+        await until(lambda: a.supervisor()._open)
 
 
 async def test_a_link_outlives_the_loss_of_all_its_connections(make_side: MakeSide) -> None:
@@ -298,10 +298,10 @@ async def test_a_link_outlives_the_loss_of_all_its_connections(make_side: MakeSi
         await until(lambda: b.relay.open == 2)
         b.relay.refuses = True
         b.relay.cut()
-        await until(lambda: not a.keeper()._open)
+        await until(lambda: not a.supervisor()._open)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(move, link, other, 1_000_000)
-            await until(lambda: a.keeper().statistics()["last_failure"])
+            await until(lambda: a.supervisor().statistics()["last_failure"])
             b.relay.refuses = False
         assert peer_link(a) is link
 
@@ -311,7 +311,7 @@ async def test_a_link_without_connections_for_too_long_is_given_up(make_side: Ma
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
         other = await until(lambda: peer_link(b))
-        await until(lambda: a.keeper()._open)
+        await until(lambda: a.supervisor()._open)
         b.relay.refuses = True
         b.relay.cut()
         with pytest.raises(LinkLostError) as caught:
@@ -330,18 +330,18 @@ async def test_a_link_without_connections_for_too_long_is_given_up(make_side: Ma
 async def test_failures_slow_the_dialling_down_and_are_counted_once_a_round(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervision, "FIRST_BACKOFF", 0.05)
+    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.FIRST_BACKOFF", 0.05)
     a, b = make_side(1, streams_start=8), make_side(2)
     async with sides(a, b):
         b.relay.refuses = True
         await a.links.link_to(b.node.address)
-        keeper = a.keeper()
+        supervisor = a.supervisor()
         pauses = [0.05]
         kept = property(lambda _: pauses[-1], lambda _, pause: pauses.append(pause))
-        monkeypatch.setattr(type(keeper), "_backoff", kept, raising=False)
+        monkeypatch.setattr(type(supervisor), "_backoff", kept, raising=False)
         await until(lambda: len(pauses) > 3)
         assert pauses[:4] == [0.05, 0.1, 0.2, 0.4]
-        assert keeper._last_failure
+        assert supervisor._last_failure
 
 
 async def test_the_number_of_connections_follows_the_controller(make_side: MakeSide) -> None:
@@ -349,19 +349,19 @@ async def test_the_number_of_connections_follows_the_controller(make_side: MakeS
     async with sides(a, b):
         before = STREAMS.values.get(("tcp",), 0)
         link = await a.links.link_to(b.node.address)
-        keeper = a.keeper()
-        await until(lambda: len(keeper._open) == 2)
-        keeper._controller.target = 12
-        await until(lambda: len(keeper._open) == 12)
+        supervisor = a.supervisor()
+        await until(lambda: len(supervisor._open) == 2)
+        supervisor._controller.target = 12
+        await until(lambda: len(supervisor._open) == 12)
         # Both ends are nodes of this process, and each counts its own.
         await until(lambda: STREAMS.values[("tcp",)] - before == 24)
-        keeper._controller.target = 3
-        await until(lambda: len(keeper._open) == 3)
+        supervisor._controller.target = 3
+        await until(lambda: len(supervisor._open) == 3)
         other = peer_link(b)
         await until(lambda: len(other.streams()) == 3)
-        assert max(stream.id for stream in link.streams()) <= keeper._next_id
+        assert max(stream.id for stream in link.streams()) <= supervisor._next_id
         await move(link, other, 1_000_000)
-        a.keeper().end(LinkLostError("over"))
+        a.supervisor().end(LinkLostError("over"))
         await until(lambda: STREAMS.values[("tcp",)] == before)
 
 
@@ -371,7 +371,7 @@ async def test_the_other_node_hears_that_a_link_was_closed(make_side: MakeSide) 
         await a.links.link_to(b.node.address)
         other = await until(lambda: peer_link(b))
         ended = sum(LINKS_ENDED.values.values())
-        a.keeper().end(LinkLostError("the link was closed", why="for the test"))
+        a.supervisor().end(LinkLostError("the link was closed", why="for the test"))
         reason = await other.wait_ended()
         assert "the other node closed the link" in reason.what
         assert "for the test" in reason.why
@@ -382,7 +382,7 @@ async def test_the_other_node_hears_that_a_link_was_closed(make_side: MakeSide) 
 async def test_a_link_on_which_nothing_moves_is_closed(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervision, "IDLE_AFTER", 0.6)
+    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.IDLE_AFTER", 0.6)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
@@ -393,12 +393,15 @@ async def test_a_link_on_which_nothing_moves_is_closed(
 async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(returns, "LOOK_EVERY", 0.05)
+    monkeypatch.setattr(registry, "CHECK_EVERY", 0.05)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
-        for entry in a.links._by_id.values():
-            entry.boot_id = "an earlier one"
+        session = await a.links.session_with(b.id)
+        restarted = session.peer._replace(boot_id="a later one")
+        real = type(session).peer.fget
+        peer = property(lambda each: restarted if each is session else real(each))
+        monkeypatch.setattr(type(session), "peer", peer)
         reason = await link.wait_ended()
         assert "started again" in reason.why
         await until(lambda: not len(a.links))
@@ -408,7 +411,7 @@ async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
 async def test_a_node_without_a_session_is_reached_again_for_its_link(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(returns, "LOOK_EVERY", 0.05)
+    monkeypatch.setattr(registry, "CHECK_EVERY", 0.05)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         await a.links.link_to(b.node.address)

@@ -15,9 +15,10 @@ import trio.testing
 from novacron.dwcp.amst.links import listener as listening
 from novacron.dwcp.amst.links.listener import DataListener, open_data_listener
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
-from novacron.dwcp.amst.links.wire import HELLO_BYTES, FrameType, write_hello
+from novacron.dwcp.amst.links.wire import HELLO_BYTES, FrameType
 from novacron.dwcp.errors import LinkLostError, StreamDeniedError
 from novacron.environment.ports import AddressInvalidError, PortTakenError
+from tests.dwcp.amst.v1_peer import write_hello
 
 LINK = bytes(range(16))
 HELLO = write_hello(FrameType.HELLO, 1, LINK, bytes(16), 0).ljust(HELLO_BYTES, b"\0")

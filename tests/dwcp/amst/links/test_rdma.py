@@ -16,7 +16,7 @@ import trio
 from novacron._native.ffi import NativeDeniedError
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links import rdma
-from novacron.dwcp.amst.links.supervision import SETTING_UP
+from novacron.dwcp.amst.links.supervisor import SETTING_UP
 from novacron.dwcp.link import Source, Target
 from tests._native.conftest import fake_verbs as fake_verbs
 from tests.dwcp.amst.sides import CHUNK, Side, move, sides
@@ -73,7 +73,7 @@ async def connect(a: Side, b: Side) -> tuple[Any, Any]:
         await until(lambda side=side: side.rdma.usable or side.settings.rdma == "off")
     near = await a.links.link_to(b.node.address)
     await until(lambda: len(b.links))
-    return near, b.keeper().link
+    return near, b.supervisor().link
 
 
 async def test_a_link_goes_over_to_rdma_where_both_nodes_have_it(

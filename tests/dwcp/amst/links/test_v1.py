@@ -15,9 +15,8 @@ import trio
 import trio.testing
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.buckets import TokenBucket
-from novacron.dwcp.amst.links.v1 import LinkMisuseError, open_link
-from novacron.dwcp.amst.links.v1_objects import ReceivingObject
+from novacron.dwcp.amst.links.v1.link import LinkMisuseError, V1Link
+from novacron.dwcp.amst.links.v1.objects import ReceivingObject
 from novacron.dwcp.amst.links.wire import Ack, AckKind, FrameType
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
@@ -163,7 +162,7 @@ async def test_what_was_read_before_belongs_to_the_link() -> None:
     peer = Peer(far)
     early = peer.frame(FrameType.ZERO, wire.write_zero_run(CHUNK), object=1)
     async with trio.open_nursery() as nursery:
-        link = await open_link(
+        link = V1Link(
             near,
             peer="b",
             max_chunk_bytes=CHUNK,
@@ -204,7 +203,7 @@ async def test_a_cancelled_nursery_loses_what_moves(tmp_path: Path) -> None:
     near, far = memory_stream_pair("a:0", b"a", "b:0", b"b")
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            link = await open_link(
+            link = V1Link(
                 near,
                 peer="b",
                 max_chunk_bytes=CHUNK,
@@ -221,16 +220,14 @@ async def test_a_cancelled_nursery_loses_what_moves(tmp_path: Path) -> None:
     await far.aclose()
 
 
-async def test_a_limit_may_be_shared_by_several_links() -> None:
-    bucket = TokenBucket(100 * CHUNK, trio.current_time())
-    bucket.take(1000 * CHUNK)
-    async with opened(limits=[bucket], patience=30) as (link, peer):
-        send(link, CHUNK)
+async def test_a_raised_limit_holds_at_once() -> None:
+    async with opened(patience=30) as (link, peer):
+        moving = send(link, 2 * CHUNK, limit_bps=1)
+        await peer.hear()
         with trio.move_on_after(0.2) as scope:
             await peer.hear()
         assert scope.cancelled_caught
-        bucket.change(0, trio.current_time())
-        link.kick()
+        moving.limit(CHUNK)
         assert (await peer.hear())[0].type == FrameType.DATA
         assert link.statistics().counters.limited_ns > 0
 

@@ -12,11 +12,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.v1 import V1Link
+from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.wire import Ack, AckKind, FrameType
 from novacron.dwcp.errors import LinkLostError, ObjectRefusedError
 from novacron.errors import DwcpError
-from tests.dwcp.amst.v1_peer import CHUNK, Local, Peer, opened, receive, send
+from tests.dwcp.amst.v1_peer import CHUNK, Local, Peer, opened, receive, send, write_hello
 
 
 @pytest.fixture(autouse=True)
@@ -71,7 +71,7 @@ async def test_damaged_content_ends_the_link_and_is_not_written() -> None:
 
 async def test_a_greeting_on_an_open_link_ends_it() -> None:
     async with opened() as (link, peer):
-        await peer.stream.send_all(wire.write_hello(FrameType.HELLO, 0, bytes(16), bytes(16), 0))
+        await peer.stream.send_all(write_hello(FrameType.HELLO, 0, bytes(16), bytes(16), 0))
         await ends(link, "out of its order")
 
 

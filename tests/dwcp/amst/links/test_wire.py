@@ -60,8 +60,8 @@ def test_whatever_bytes_come_only_the_documented_error_does(data: bytes) -> None
     hear(wire.read_acks, data)
     hear(wire.check_content, data)
     hear(wire.read_zero_run, ZEROS, data)
-    hear(wire.link_id_of_hello, data)
-    hear(wire.link_id_of_hello, data.ljust(112, b"\0"))
+    hear(wire.read_hello, data)
+    hear(wire.read_hello, data.ljust(112, b"\0"))
 
 
 @given(st.lists(strategies.ACK_BYTES, max_size=5))
@@ -211,25 +211,10 @@ def test_an_error_number_that_is_not_known_is_read_as_a_failed_system_call() -> 
 
 def test_a_connection_that_begins_with_something_else_names_no_link() -> None:
     with pytest.raises(FrameError, match="a hello of 95 bytes"):
-        wire.link_id_of_hello(bytes(95))
+        wire.read_hello(bytes(95))
     with pytest.raises(FrameError, match="begins with 47455420"):
-        wire.link_id_of_hello(b"GET / HTTP/1.1".ljust(112))
+        wire.read_hello(b"GET / HTTP/1.1".ljust(112))
     with pytest.raises(FrameError, match="a frame of type 3"):
-        wire.link_id_of_hello(reference.header(DATA, SEED) + bytes(48))
+        wire.read_hello(reference.header(DATA, SEED) + bytes(48))
     with pytest.raises(FrameError, match="a hello of another size"):
-        wire.link_id_of_hello(reference.header(GOOD["HELLO"] | {"wire_size": 33}, SEED) + bytes(48))
-
-
-@pytest.mark.parametrize(
-    ("kind", "link_id", "random"),
-    [
-        (FrameType.DATA, bytes(16), bytes(16)),
-        (FrameType.HELLO, bytes(15), bytes(16)),
-        (FrameType.HELLO_ACK, bytes(16), bytes(17)),
-    ],
-)
-def test_a_hello_of_other_parts_is_not_written(
-    kind: FrameType, link_id: bytes, random: bytes
-) -> None:
-    with pytest.raises(FrameMisuseError):
-        wire.write_hello(kind, 1, link_id, random, SEED)
+        wire.read_hello(reference.header(GOOD["HELLO"] | {"wire_size": 33}, SEED) + bytes(48))

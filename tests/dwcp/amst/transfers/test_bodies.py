@@ -16,12 +16,12 @@ from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.dictionary import file_of, retrained_id, shipped_paths
 from novacron.dwcp.hde.errors import CodedMessageError
 from novacron.dwcp.hde.messages import MessageCodec, is_encoded
-from novacron.dwcp.hde.samples import messages
 from novacron.dwcp.hde.training import train
 from novacron.dwcp.messages import pack, unpack
 from novacron.network.session import PeerSession
 from novacron.observe import Counter
 from tests.dwcp.amst.pair import pair, random_file
+from tests.dwcp.hde.samples import messages
 from tests.network.authority import Certificates
 from tests.network.conftest import Node, until
 

@@ -12,12 +12,12 @@ from typing import cast
 import pytest
 import trio
 
-from novacron.dwcp.amst.links.memory import MemoryLink
 from novacron.dwcp.amst.transfers import arriving
 from novacron.dwcp.amst.transfers.receiving import Incoming
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import PeerUnreachableError
 from novacron.network.errors import PeerUnknownError
+from tests.dwcp.amst.memory import MemoryLink
 from tests.dwcp.amst.pair import CHUNK, OneSide, Pair, digest, pair, random_file
 from tests.network.authority import Certificates
 from tests.network.conftest import until

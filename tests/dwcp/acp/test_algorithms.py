@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from novacron.dwcp.acp.classes.core import PathClass, Policy, accept, classify, confirm
+from novacron.dwcp.acp.algorithms import PathClass, Policy, accept, choose, confirm
 from novacron.environment.path import PathMeasure
 
 
@@ -29,7 +29,11 @@ def measured(rtt_ms: float, **fields: Any) -> PathMeasure:
 
 
 ALLOWED = Policy(dctcp=True)
-NEAR, METRO, FAR = measured(0.2), measured(3), measured(40)
+NEAR, METRO, FAR = (
+    measured(0.2, mode="datacenter"),
+    measured(3, mode="hybrid"),
+    measured(40, mode="internet"),
+)
 
 
 @pytest.mark.parametrize(
@@ -40,8 +44,8 @@ NEAR, METRO, FAR = measured(0.2), measured(3), measured(40)
         (NEAR, False, Policy(), "datacenter", "cubic"),
         (NEAR, False, ALLOWED, "datacenter", "dctcp"),
         (NEAR, False, ALLOWED._replace(mode="internet"), "datacenter", "cubic"),
-        (measured(0.2, loss=0.01), False, ALLOWED, "mixed", "bbr"),
-        (METRO, False, ALLOWED._replace(mode="datacenter"), "mixed", "bbr"),
+        (NEAR._replace(loss=0.01), False, ALLOWED, "datacenter", "bbr"),
+        (METRO, False, ALLOWED._replace(mode="datacenter"), "hybrid", "bbr"),
         (FAR, False, ALLOWED._replace(mode="datacenter"), "internet", "bbr"),
         (None, False, ALLOWED, "unmeasured", "bbr"),
         (None, False, ALLOWED._replace(mode="datacenter"), "unmeasured", "dctcp"),
@@ -55,7 +59,7 @@ NEAR, METRO, FAR = measured(0.2), measured(3), measured(40)
 def test_each_kind_of_path_gets_what_suits_it(
     measure: PathMeasure | None, local: bool, policy: Policy, name: str, congestion: str
 ) -> None:
-    found = classify(measure, local, policy)
+    found = choose(measure, local, policy)
     assert (found.name, found.congestion) == (name, congestion)
     assert found.why
 
@@ -64,13 +68,13 @@ def test_dctcp_is_never_chosen_for_a_path_of_a_millisecond_or_more() -> None:
     for tenths in range(10, 3000, 7):
         for mode in ("auto", "datacenter", "hybrid", "internet"):
             policy = Policy(dctcp=True, mode=mode)
-            assert classify(measured(tenths / 10), False, policy).congestion != "dctcp"
+            assert choose(measured(tenths / 10), False, policy).congestion != "dctcp"
 
 
 def test_why_says_what_was_measured_and_which_key_holds() -> None:
-    found = classify(measured(0.21, loss=0.0001), False, Policy())
+    found = choose(measured(0.21, loss=0.0001), False, Policy())
     assert found.why == "round trip 0.21 ms, 0.01% lost; dwcp.acp.dctcp is off"
-    refused = classify(FAR, False, Policy(permitted=frozenset({"cubic"})))
+    refused = choose(FAR, False, Policy(permitted=frozenset({"cubic"})))
     assert refused.why == "round trip 40 ms, 0.00% lost; this process may not use bbr"
 
 
@@ -118,7 +122,7 @@ INTERNET = PathClass("internet", "bbr", "round trip 40 ms")
 def test_the_answering_end_uses_what_was_asked_for_where_its_own_policy_permits(
     asked: str, own: PathClass, policy: Policy, got: str, says: str
 ) -> None:
-    found, why = accept(asked, own, policy)
+    found, why = accept(asked, own, own is DATACENTER, policy)
     assert found == got
     assert says in why
     assert bool(says) == bool(why)

@@ -15,8 +15,9 @@ from typing import Final, Protocol
 import trio
 
 from novacron._native.tcp import TcpInfo
+from novacron.address import host_of
 from novacron.config.schema import DetectionSettings
-from novacron.dwcp.acp.window.core import Counters, PathWindow, Trip
+from novacron.dwcp.acp.window import Counters, PathWindow, Trip
 from novacron.dwcp.link import Link, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import PeerSession
@@ -99,10 +100,6 @@ class PathSampler:
         """What is known of the path to *peer*; None where nothing was sampled."""
         path = self._paths.get(peer)
         return self._measure(peer, path) if path is not None else None
-
-    def measures(self) -> list[PathMeasure]:
-        """Of every path that is remembered."""
-        return [self._measure(peer, path) for peer, path in self._paths.items()]
 
     async def run(self) -> None:
         """Until cancelled. Nothing that goes wrong in it ends it: it only looks on."""
@@ -216,18 +213,22 @@ class PathSampler:
 
 
 def _host(session: PeerSession) -> str:
-    return session.stream.peer_address.rpartition(":")[0]
+    return host_of(session.stream.peer_address)
 
 
 def _of_session(session: PeerSession, info: TcpInfo | None) -> Counters | None:
-    if info is None:
-        return None
+    return None if info is None else _counters(("session", session.opened_at), info)
+
+
+def _counters(
+    key: tuple[object, ...], info: TcpInfo | StreamStatistics, base_rtt_us: int = 0
+) -> Counters:
     return Counters(
-        key=("session", session.opened_at),
+        key=key,
         rtt_us=info.rtt_us,
         rttvar_us=info.rttvar_us,
         min_rtt_us=info.min_rtt_us,
-        base_rtt_us=0,
+        base_rtt_us=base_rtt_us,
         segments=info.segments_out,
         lost=info.total_retrans - info.needless_retrans,
         delivered=info.delivered,
@@ -242,17 +243,4 @@ def _of_streams(link_id: bytes, streams: Iterable[StreamStatistics]) -> Iterator
     for each in streams:
         # RDMA and TLS in Python have no such figures.
         if each.mover == "tcp" and each.rtt_us:
-            yield Counters(
-                key=(link_id, each.id),
-                rtt_us=each.rtt_us,
-                rttvar_us=each.rttvar_us,
-                min_rtt_us=each.min_rtt_us,
-                base_rtt_us=each.base_rtt_us,
-                segments=each.segments_out,
-                lost=each.total_retrans - each.needless_retrans,
-                delivered=each.delivered,
-                delivered_ce=each.delivered_ce,
-                ecn=each.ecn,
-                rate_bps=each.delivery_rate,
-                limited=each.app_limited,
-            )
+            yield _counters((link_id, each.id), each, each.base_rtt_us)

@@ -1,4 +1,4 @@
-"""What steering does to a link, by a clock that jumps."""
+"""What pacer does to a link, by a clock that jumps."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from novacron.config.schema import AcpSettings, AcpWeights
-from novacron.dwcp.acp.steering import IDLE_INTERVAL, INTERVAL, RESTS_AFTER, Steering
+from novacron.dwcp.acp.pacer import IDLE_INTERVAL, INTERVAL, RESTS_AFTER, Pacer
 from novacron.dwcp.link import StreamStatistics
 
 RATE = 12_500_000
@@ -67,65 +67,65 @@ def link() -> Link:
     return Link()
 
 
-async def passes(steering: Steering, seconds: float) -> None:
+async def passes(pacer: Pacer, seconds: float) -> None:
     end = trio.current_time() + seconds
     while trio.current_time() < end:
-        await trio.sleep(steering.observe())
+        await trio.sleep(pacer.observe())
 
 
 async def test_weights_are_set_once_for_each_class(
     link: Link, autojump_clock: trio.testing.MockClock
 ) -> None:
     weights = AcpWeights(state=9, migration=3, bulk=2)
-    Steering(link, AcpSettings(weights=weights), off="")
+    Pacer(link, AcpSettings(weights=weights), off="")
     assert link.said == [("weigh", 1, 9), ("weigh", 2, 3), ("weigh", 3, 2)]
 
 
 async def test_a_queue_makes_it_pace_and_a_rest_ends_that(
     link: Link, autojump_clock: trio.testing.MockClock
 ) -> None:
-    steering = Steering(link, AcpSettings(), off="")
-    await passes(steering, 0.5)
-    assert steering.statistics()["state"] == "start"
-    assert steering.statistics()["pace_bps"] == 0
+    pacer = Pacer(link, AcpSettings(), off="")
+    await passes(pacer, 0.5)
+    assert pacer.statistics()["state"] == "start"
+    assert pacer.statistics()["pace_bps"] == 0
     link.rtt_us = 3 * LEAST_US
-    await passes(steering, 0.3)
+    await passes(pacer, 0.3)
     link.rtt_us = LEAST_US
-    await passes(steering, 0.5)
-    found = steering.statistics()
+    await passes(pacer, 0.5)
+    found = pacer.statistics()
     assert found["state"] == "hold"
-    assert steering.binding
+    assert pacer.binding
     assert found["pace_bps"] == pytest.approx(RATE, rel=0.3)
     assert ("pace", found["pace_bps"]) == link.said[-1]
     link.sends = False
-    await passes(steering, RESTS_AFTER + 2 * IDLE_INTERVAL)
+    await passes(pacer, RESTS_AFTER + 2 * IDLE_INTERVAL)
     assert link.said[-1] == ("pace", 0)
-    assert not steering.binding
+    assert not pacer.binding
 
 
 async def test_beside_others_one_stream_yields_to_loss_until_they_are_gone(
     link: Link, autojump_clock: trio.testing.MockClock
 ) -> None:
-    steering = Steering(link, AcpSettings(), off="")
+    pacer = Pacer(link, AcpSettings(), off="")
     link.rtt_us = 2 * LEAST_US
-    await passes(steering, 0.5)
+    await passes(pacer, 0.5)
     for _ in range(80):  # whatever it yields is taken
-        pace = steering.statistics()["pace_bps"]
+        pace = pacer.statistics()["pace_bps"]
         link.rate = pace or link.rate
         link.rtt_us = 4 * LEAST_US
-        await passes(steering, INTERVAL)
-        if steering.statistics()["state"] == "contest":
+        await passes(pacer, INTERVAL)
+        if pacer.statistics()["state"] == "contest":
             break
-    found = steering.statistics()
+    found = pacer.statistics()
     assert found["state"] == "contest"
     assert found["senders"] == 1
     assert "others fill it" in found["why"]
     assert set(link.names) == {"reno"}
-    await passes(steering, 2.5)
+    await passes(pacer, 2.5)
     assert set(link.names) == {"cubic"}
     link.rtt_us = LEAST_US
-    await passes(steering, 2.0)
-    assert steering.statistics()["state"] == "hold"
+    await passes(pacer, 2.0)
+    assert pacer.statistics()["state"] == "hold"
     assert set(link.names) == {"bbr"}
     assert ("senders", 0) in link.said
 
@@ -148,16 +148,16 @@ async def test_it_says_why_it_does_not_pace(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     link.mover = mover
-    steering = Steering(link, settings, off=off)
+    pacer = Pacer(link, settings, off=off)
     link.rtt_us = 10 * LEAST_US
-    await passes(steering, 3.0)
-    assert steering.statistics()["state"] == "off"
-    assert steering.statistics()["why"] == why
+    await passes(pacer, 3.0)
+    assert pacer.statistics()["state"] == "off"
+    assert pacer.statistics()["why"] == why
     assert not [said for said in link.said if said[0] in ("pace", "senders")]
 
 
 async def test_many_streams_are_looked_at_half_as_often(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    steering = Steering(Link(64), AcpSettings(), off="")
-    assert steering.observe() == 2 * INTERVAL
+    pacer = Pacer(Link(64), AcpSettings(), off="")
+    assert pacer.observe() == 2 * INTERVAL

@@ -1,4 +1,4 @@
-"""What objects and byte streams of protocol v1 have in common."""
+"""The state that objects and byte streams of protocol v1 share: progress, limit, outcome."""
 
 from __future__ import annotations
 
@@ -10,50 +10,25 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
 
-from novacron.dwcp.amst.links.buckets import TokenBucket
 from novacron.dwcp.amst.links.wire import ErrorNumber
 from novacron.dwcp.errors import (
+    REFUSALS,
     LinkLostError,
     ObjectRefusedError,
-    SourceReadError,
-    TargetWriteError,
 )
 from novacron.dwcp.hde.report import NOTHING, CodingReport
 from novacron.dwcp.link import Progress
 from novacron.errors import DwcpError
+from novacron.rates import Bucket
 
 if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1 import V1Link
+    from novacron.dwcp.amst.links.v1.link import V1Link
 
 Key: TypeAlias = tuple[int, int]
 """Number and generation."""
 
 SMALL_CREDIT: Final = 64
 """What a frame without content takes of the window."""
-
-_REFUSALS: Final = {
-    ErrorNumber.NOT_FOUND: "it does not expect this object",
-    ErrorNumber.DENIED: "it is not allowed to",
-    ErrorNumber.PROTOCOL: "the pieces do not fit the object that it expects",
-    ErrorNumber.CLOSED: "it gave the object up",
-    ErrorNumber.MEMORY: "it is out of memory",
-    ErrorNumber.LIMIT: "it is at a limit",
-    ErrorNumber.INTEGRITY: "the pieces did not arrive as they were sent",
-}
-
-
-class Signal:
-    """Wakes everybody who waits, each time."""
-
-    def __init__(self) -> None:
-        self._event = trio.Event()
-
-    def notify(self) -> None:
-        event, self._event = self._event, trio.Event()
-        event.set()
-
-    async def wait(self) -> None:
-        await self._event.wait()
 
 
 class V1Moving:
@@ -64,12 +39,12 @@ class V1Moving:
         self.priority = priority
         self.paused = False
         self.aborted = False
-        self.bucket = TokenBucket(limit_bps, trio.current_time())
+        self.bucket = Bucket(limit_bps, trio.current_time())
         self.error: DwcpError | None = None
         self._link = link
         self._finished = trio.Event()
         self._users = 0
-        self._quiet = Signal()
+        self._quiet = trio.lowlevel.ParkingLot()
         self._chunks = chunks
         self._done_bytes = 0
         self._moved_bytes = 0
@@ -101,15 +76,17 @@ class V1Moving:
 
     def pause(self, paused: bool) -> None:
         self.paused = paused
-        self._link.kick()
+        self._link.outbound.kick()
 
     def limit(self, bytes_per_second: int) -> None:
-        self.bucket.change(bytes_per_second, trio.current_time())
-        self._link.kick()
+        if bytes_per_second != self.bucket.rate:
+            # A new one: the debt for a chunk at a low limit must not outlast that limit.
+            self.bucket = Bucket(bytes_per_second, trio.current_time())
+        self._link.outbound.kick()
 
     def prioritise(self, priority: int) -> None:
         self.priority = priority
-        self._link.sort()
+        self._link.outbound.sort()
 
     def bitmap(self) -> bytes:
         return b""
@@ -121,7 +98,7 @@ class V1Moving:
         self.abort()
         with trio.CancelScope(shield=True):
             while self._users:
-                await self._quiet.wait()
+                await self._quiet.park()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     # For the link --------------------------------------------------------------------------
@@ -131,7 +108,7 @@ class V1Moving:
         return self._finished.is_set()
 
     def finish(self, error: DwcpError | None = None) -> None:
-        """The first one counts."""
+        """End with *error*, or with success. Later calls change nothing."""
         if not self._finished.is_set():
             self.error = error
             self._finished.set()
@@ -148,8 +125,8 @@ class V1Moving:
         return False
 
     def refused(self, number: int, os_errno: int) -> None:
-        """The other side said so."""
-        why = os.strerror(os_errno) if os_errno else _REFUSALS.get(ErrorNumber(number), "")
+        """The other node refused the object."""
+        why = os.strerror(os_errno) if os_errno else REFUSALS.get(ErrorNumber(number).name, "")
         self.finish(
             ObjectRefusedError(
                 "the other node could not take the object",
@@ -170,12 +147,4 @@ class V1Moving:
     def _release(self) -> None:
         self._users -= 1
         if not self._users:
-            self._quiet.notify()
-
-
-def unreadable(why: str) -> SourceReadError:
-    return SourceReadError("the source cannot be read", why=why)
-
-
-def unwritable(exc: OSError) -> TargetWriteError:
-    return TargetWriteError("the target cannot be written", why=exc.strerror or str(exc))
+            self._quiet.unpark_all()

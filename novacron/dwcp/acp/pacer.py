@@ -1,4 +1,4 @@
-"""Applies to a link what the queue controller and the operator say about how it sends.
+"""Paces a link: applies the queue controller's verdicts and the configured weights.
 
 Only the end that sends acts. It is asked to look every interval while there is something to send, and
 reads what the kernel knows of each connection, some 20 us each; nothing here runs for a chunk.
@@ -18,7 +18,7 @@ from novacron.dwcp.link import StreamStatistics, Traffic
 INTERVAL: Final = 0.05
 """Seconds. Twice as many could not be told from the noise of timers, half as many see a queue late."""
 MANY_STREAMS: Final = 32
-"""From which on it is looked half as often: the cost is theirs."""
+"""A link with more streams is sampled half as often, since each stream costs time."""
 IDLE_INTERVAL: Final = 0.25
 """While there is nothing to send."""
 RESTS_AFTER: Final = 10.0
@@ -26,7 +26,7 @@ RESTS_AFTER: Final = 10.0
 SAME_PACE: Final = 0.01
 """A change of the pace by less is none."""
 UNKNOWN_RTT: Final = 0xFFFFFFFF
-"""What the kernel says before it measured one."""
+"""The kernel's value before it has measured a round trip."""
 LOSS_BASED: Final = "cubic"
 REGAINING: Final = ("reno", "bbr", "reno")
 """What BBR leaves behind is a window for a path without a queue, a small one where others keep it full,
@@ -39,8 +39,8 @@ REGAIN_ROUND_TRIPS: Final = 3
 NOTHING: Final = Verdict(0, 0, loss_based=False, regain=False, binding=False)
 
 
-class Steered(Protocol):
-    """What steering needs of :class:`~novacron.dwcp.amst.links.native.NativeLink`."""
+class PacedLink(Protocol):
+    """The part that the pacer uses of :class:`~novacron.dwcp.amst.links.native.NativeLink`."""
 
     mover: str
 
@@ -53,14 +53,14 @@ class Steered(Protocol):
     def use_congestion(self, stream_id: int, name: str) -> str: ...
 
 
-class Steering:
-    """Of one link. Call :meth:`observe`, then wait for as many seconds as it says.
+class Pacer:
+    """Paces one link. Call :meth:`observe`, then wait for as many seconds as it says.
 
     Args:
       off: Why the link is not paced; empty where it is.
     """
 
-    def __init__(self, link: Steered, settings: AcpSettings, *, off: str) -> None:
+    def __init__(self, link: PacedLink, settings: AcpSettings, *, off: str) -> None:
         self._link = link
         self._controller = QueueController(settings.fairness)
         if not off and settings.queue == "off":
@@ -88,7 +88,7 @@ class Steering:
 
     @property
     def binding(self) -> bool:
-        """What is done here holds the link: more streams would be of no use."""
+        """Whether pacing limits the link, so that more streams would be of no use."""
         return self._applied.binding
 
     def observe(self) -> float:
@@ -134,7 +134,7 @@ class Steering:
         }
 
     def _sample(self, streams: Sequence[StreamStatistics], seconds: float) -> Sample | None:
-        """None of the first interval, whose beginning is not known."""
+        """None for the first interval, whose beginning is not known."""
         before, self._acked = self._acked, {s.id: s.acked_bytes for s in streams}
         if not before:
             return None

@@ -11,7 +11,7 @@ import itertools
 import random
 from dataclasses import dataclass, field
 
-from novacron.dwcp.amst.links.streams.core import Controller, Decision, Sample
+from novacron.dwcp.amst.links.stream_count import Controller, Decision, Sample
 
 MSS = 1448
 FIRST_WINDOW = 10 * MSS

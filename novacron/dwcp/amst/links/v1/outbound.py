@@ -1,26 +1,26 @@
-"""What a link of protocol v1 sends: chunks, segments and acknowledgements, over its one stream."""
+"""The sending half of a v1 link: chunks, segments and acknowledgements, over its one stream."""
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
 from typing import Final, Protocol, TypeAlias
 
 import trio
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.buckets import TokenBucket
-from novacron.dwcp.amst.links.v1_moving import SMALL_CREDIT, Key, Signal, V1Moving
-from novacron.dwcp.amst.links.v1_objects import Piece, SendingObject
-from novacron.dwcp.amst.links.v1_pipes import SendingPipe
+from novacron.dwcp.amst.links.v1.base import SMALL_CREDIT, Key, V1Moving
+from novacron.dwcp.amst.links.v1.objects import Piece, SendingObject
+from novacron.dwcp.amst.links.v1.pipes import SendingPipe
 from novacron.dwcp.amst.links.wire import Ack, AckKind, ErrorNumber, Frame, FrameType
+from novacron.rates import Bucket
 from novacron.record import Record
 
 Sending: TypeAlias = SendingObject | SendingPipe
 
 SEED: Final = 0
 """Of the headers' checksums: TLS tells one link from another."""
+_SHORTEST_WAIT: Final = 0.0005
 _SLICE_BYTES: Final = 256 * 1024
 """Given to TLS at once. Less costs calls; more, and a slow line that does move looks like one that
 does not: at 30 s, this is 8 KiB/s."""
@@ -54,14 +54,7 @@ class _Loaded(Record):
 class Outbound:
     """The sending half of a link. Nothing here waits for a disk but :meth:`load`."""
 
-    def __init__(
-        self,
-        stream: ByteStream,
-        max_chunk_bytes: int,
-        window_bytes: int,
-        limits: Sequence[TokenBucket],
-        limiter: trio.CapacityLimiter,
-    ) -> None:
+    def __init__(self, stream: ByteStream, max_chunk_bytes: int, window_bytes: int) -> None:
         self.moving: dict[Key, Sending] = {}
         self.in_flight_bytes = 0
         self.sending_since: float | None = None
@@ -69,23 +62,21 @@ class Outbound:
         self.progress_at = trio.current_time()
         """When something was taken or acknowledged last."""
         self.acks: deque[Ack] = deque()
-        self.acks_taken = Signal()
+        self.acks_taken = trio.lowlevel.ParkingLot()
         self.sent_bytes = 0
         self.wire_bytes = 0
         self.idle_seconds = {"limited": 0.0, "starved": 0.0, "window": 0.0}
         self._stream = stream
         self._max_chunk_bytes = max_chunk_bytes
         self._window_bytes = window_bytes
-        self._own_limit = TokenBucket(0, trio.current_time())
-        self._limits = (*limits, self._own_limit)
-        self._limiter = limiter
+        self._bucket = Bucket(0, trio.current_time())
         self._queue: list[Sending] = []
         """By priority; those of one priority take turns."""
         self._flights: dict[tuple[Key, int], _Flight] = {}
         self._loaded: _Loaded | None = None
         self._reads: dict[Key, int] = {}
         """Newest READ of each byte stream: only that counts."""
-        self._work = Signal()
+        self._work = trio.lowlevel.ParkingLot()
         self._sequence = 1
         self._objects_turn = False
 
@@ -95,8 +86,8 @@ class Outbound:
         return bool(self._flights)
 
     def kick(self) -> None:
-        """There may be something to send, or leave to send it."""
-        self._work.notify()
+        """Wake the sending tasks: there may be work."""
+        self._work.unpark_all()
 
     def add(self, moving: Sending) -> None:
         self.moving[moving.key] = moving
@@ -117,7 +108,7 @@ class Outbound:
         self.kick()
 
     def limit(self, bytes_per_second: int) -> None:
-        self._own_limit.change(bytes_per_second, trio.current_time())
+        self._bucket = Bucket(bytes_per_second, trio.current_time())
         self.kick()
 
     # Acknowledgements ----------------------------------------------------------------------
@@ -174,7 +165,7 @@ class Outbound:
         if in_flight and in_flight + self._max_chunk_bytes > self._window_bytes:
             return None, math.inf, "window"
         now = trio.current_time()
-        wait = max(bucket.wait(now) for bucket in self._limits)
+        wait = self._bucket.wait(now)
         if wait:
             return None, wait, "limited"
         shortest = math.inf
@@ -189,8 +180,8 @@ class Outbound:
 
     def _charge(self, moving: Sending, size: int, credit: int) -> None:
         self.in_flight_bytes += credit
-        for bucket in (*self._limits, moving.bucket):
-            bucket.take(size)
+        for bucket in (self._bucket, moving.bucket):
+            bucket.take(size, trio.current_time())
 
     def _rotate(self, moving: Sending) -> None:
         """Behind all others of its priority."""
@@ -200,8 +191,8 @@ class Outbound:
 
     async def _idle(self, wait: float, why: str) -> None:
         begun = trio.current_time()
-        with trio.move_on_after(wait):
-            await self._work.wait()
+        with trio.move_on_after(max(wait, _SHORTEST_WAIT)):
+            await self._work.park()
         if why:
             self.idle_seconds[why] += trio.current_time() - begun
 
@@ -220,7 +211,7 @@ class Outbound:
             self._rotate(moving)
             size = moving.next_size
             self._charge(moving, size, size)
-            piece = await moving.next_piece(self._limiter)
+            piece = await moving.next_piece()
             if piece is None or moving.aborted:
                 self._charge(moving, -size, -size)
                 continue
@@ -235,7 +226,7 @@ class Outbound:
         while True:
             if self.acks or self._reads:
                 await self.send(Frame(FrameType.ACK), wire.write_acks(self._batch()))
-                self.acks_taken.notify()
+                self.acks_taken.unpark_all()
                 continue
             pipe, wait, _ = self._choose(pipes=True)
             loaded = self._loaded

@@ -1,4 +1,4 @@
-"""What kind of path leads to a node, and which congestion control suits it.
+"""Chooses the TCP congestion control for a path. Pure.
 
 DCTCP (RFC 8257) keeps queues shortest, and needs switches that mark early and both ends to take part;
 beside other traffic, over a hop that does not mark, it fills the queue like Reno and yields to nobody as
@@ -10,22 +10,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.environment.path import PathMeasure
+from novacron.environment.path import DATACENTER, INTERNET, LOSSY, NEAR_US, PathMeasure
 from novacron.record import Record
 
 SAME_HOST: Final = "same-host"
-DATACENTER: Final = "datacenter"
-INTERNET: Final = "internet"
-MIXED: Final = "mixed"
 UNMEASURED: Final = "unmeasured"
-
-NEAR_US: Final = 1_000.0
-"""Microseconds of least round trip below which a path stays within a datacenter: light in fibre does
-100 km and back in that time, and there is no switch to speak of on the way."""
-FAR_US: Final = 10_000.0
-"""From which on it is the internet's."""
-LOSSY: Final = 0.001
-"""Share of segments lost from which on a path is not a datacenter's."""
 
 CUBIC: Final = "cubic"
 BBR: Final = "bbr"
@@ -49,24 +38,25 @@ class Policy(Record):
 
 class PathClass(Record):
     name: str
+    """The path's mode, as ``novacron mode`` shows it; or ``same-host``, or ``unmeasured``."""
     congestion: str
     """Wanted; empty: the kernel's own."""
     why: str
 
 
-def classify(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
+def choose(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
     """Args:
     measure: None where nothing was measured.
     local: The address is one of this host's own.
     """
-    name, seen = _kind(measure, local)
+    name, seen = _describe(measure, local)
     if policy.setting != "auto":
         return PathClass(name, policy.setting, f"{seen}; dwcp.amst.congestion says so")
-    congestion, why = _suited(name, policy)
+    congestion, why = _suited(name, short_and_clean(measure), policy)
     return PathClass(name, congestion, f"{seen}; {why}" if why else seen)
 
 
-def _kind(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
+def _describe(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
     if local or (measure is not None and measure.same_host):
         return SAME_HOST, "on the same host"
     if measure is None or not measure.measured:
@@ -74,17 +64,21 @@ def _kind(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
     seen = f"round trip {milliseconds(measure.min_rtt_us)}"
     if measure.segments:
         seen += f", {measure.loss:.2%} lost"
-    if measure.min_rtt_us >= FAR_US:
-        return INTERNET, seen
-    if measure.min_rtt_us < NEAR_US and measure.loss < LOSSY:
-        return DATACENTER, seen
-    return MIXED, seen
+    return measure.mode or UNMEASURED, seen
 
 
-def _suited(name: str, policy: Policy) -> tuple[str, str]:
+def short_and_clean(measure: PathMeasure | None) -> bool | None:
+    """Whether DCTCP and CUBIC do well on the path right now; None if it was not measured. The path's
+    mode is not enough for that: it tolerates some loss, and lags by its cool-down."""
+    if measure is None or not measure.measured:
+        return None
+    return measure.min_rtt_us < NEAR_US and measure.loss < LOSSY
+
+
+def _suited(name: str, short: bool | None, policy: Policy) -> tuple[str, str]:
     if name == SAME_HOST:
         return _permitted(policy, CUBIC)
-    if name == DATACENTER or (name == UNMEASURED and policy.mode == DATACENTER):
+    if short or (short is None and policy.mode == DATACENTER):
         if not policy.dctcp:
             return _permitted(policy, CUBIC, "dwcp.acp.dctcp is off")
         if policy.mode == INTERNET:
@@ -123,9 +117,9 @@ def confirm(
     return wanted, ""
 
 
-def accept(asked: str, own: PathClass, policy: Policy) -> tuple[str, str]:
-    """What the answering end uses on connections that it accepts, where the asking one uses *asked*
-    (empty: unknown), and why it is not that."""
+def accept(asked: str, own: PathClass, short: bool | None, policy: Policy) -> tuple[str, str]:
+    """The algorithm for accepted connections whose other end uses *asked* (empty: unknown), and why it
+    differs from that. *short*: see :func:`short_and_clean`."""
     if policy.setting != "auto":
         return own.congestion, "dwcp.amst.congestion says so" if own.congestion != asked else ""
     if asked not in CHOICES or asked == own.congestion:
@@ -133,7 +127,7 @@ def accept(asked: str, own: PathClass, policy: Policy) -> tuple[str, str]:
     if asked == DCTCP:
         if not policy.dctcp:
             return own.congestion, "asked for dctcp: dwcp.acp.dctcp is off"
-        if own.name not in (DATACENTER, UNMEASURED) or policy.mode == INTERNET:
+        if own.name == SAME_HOST or short is False or policy.mode == INTERNET:
             return own.congestion, f"asked for dctcp: no datacenter's path ({own.why})"
     if asked not in policy.permitted:
         return own.congestion, f"asked for {asked}: this process may not use it"

@@ -1,6 +1,6 @@
 """Protocol v1: a link over one TLS stream, in Python alone.
 
-What a node speaks that has no C extension or no libcrypto, and what it speaks with such a node. The
+A node without the C extension or libcrypto speaks it, and so do the peers of such a node. The
 frames are those of v3 (``wire.py``) with stream 0, epoch 0, the seed 0, and sequences from 1 in both
 directions; TLS seals them, and each content has its checksum, which holds before anything is
 written. There is one stream: when it is lost, so is the link, and transfers go on over another one
@@ -10,31 +10,27 @@ The loop never waits for a disk: reading, checking and writing of chunks is done
 one chunk ahead of the stream when sending. Every wait for the peer ends: when it takes nothing,
 stops in the middle of a frame, or acknowledges nothing of what is under way. Silence while nothing
 is under way is none of these; whether the peer is alive then is for the control session to say.
-
-To join two links in one process, give each an end of a stream::
-
-    near = await open_link(stream, peer="b", max_chunk_bytes=…, send_window=…, receive_window=…,
-                           nursery=nursery)
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
-from typing import ClassVar, Final
+from collections.abc import Awaitable, Callable, Container
+from typing import ClassVar, Final, TypeVar
 
 import trio
 
-from novacron.dwcp.amst.links.buckets import TokenBucket
-from novacron.dwcp.amst.links.v1_inbound import Inbound
-from novacron.dwcp.amst.links.v1_moving import Key, V1Moving
-from novacron.dwcp.amst.links.v1_objects import BLOCK_BYTES, ReceivingObject, SendingObject
-from novacron.dwcp.amst.links.v1_outbound import ByteStream, Outbound
-from novacron.dwcp.amst.links.v1_pipes import ReceivingPipe, SendingPipe
-from novacron.dwcp.amst.links.wire import ErrorNumber, Frame, FrameType
+from novacron.dwcp.amst.links.v1.base import Key, V1Moving
+from novacron.dwcp.amst.links.v1.inbound import Inbound
+from novacron.dwcp.amst.links.v1.objects import BLOCK_BYTES, ReceivingObject, SendingObject
+from novacron.dwcp.amst.links.v1.outbound import ByteStream, Outbound
+from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe, SendingPipe
+from novacron.dwcp.amst.links.wire import Frame, FrameType
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Have, LinkCounters, LinkStatistics, Source, StreamStatistics, Target
 from novacron.errors import DwcpError, LocalProtocolError, NovaCronError
+
+T = TypeVar("T")
 
 PATIENCE: Final = 30.0
 """Seconds that the peer may take nothing of what is sent, or stay in the middle of a frame."""
@@ -52,49 +48,17 @@ class LinkMisuseError(DwcpError, LocalProtocolError):
     code: ClassVar[str] = "dwcp.link_misuse"
 
 
-async def open_link(
-    stream: ByteStream,
-    *,
-    peer: str,
-    link_id: bytes = bytes(16),
-    max_chunk_bytes: int,
-    send_window: int,
-    receive_window: int,
-    nursery: trio.Nursery,
-    received: bytes = b"",
-    limits: Sequence[TokenBucket] = (),
-    patience: float = PATIENCE,
-) -> V1Link:
-    """A link over *stream*, which is closed with it. Both ends do the same, right after whatever
-    was said on the stream to agree on the link.
+class V1Link:
+    """A :class:`~novacron.dwcp.link.Link` over *stream*, which is closed with it.
 
     Args:
       peer: Id of the node at the other end.
       send_window: Bytes in flight that the other side takes: its *receive_window*.
       receive_window: Bytes of payload held here at most.
       nursery: Where the link's tasks run, until it has ended.
-      received: What was read from the stream already and belongs to the link.
-      limits: Rate limits that this link shares with others; whoever changes one calls
-        :meth:`V1Link.kick`.
+      received: Bytes of the link that were read from the stream already.
       patience: Seconds without progress after which the link is lost.
     """
-    link = V1Link(
-        stream,
-        peer,
-        link_id,
-        max_chunk_bytes,
-        send_window,
-        receive_window,
-        received,
-        limits,
-        patience,
-    )
-    await nursery.start(link._run)
-    return link
-
-
-class V1Link:
-    """A :class:`~novacron.dwcp.link.Link`; made by :func:`open_link`."""
 
     protocol: int = 1
     mover: str = "tls"
@@ -104,34 +68,36 @@ class V1Link:
     def __init__(
         self,
         stream: ByteStream,
+        *,
         peer: str,
-        link_id: bytes,
+        link_id: bytes = bytes(16),
         max_chunk_bytes: int,
         send_window: int,
         receive_window: int,
-        received: bytes,
-        limits: Sequence[TokenBucket],
-        patience: float,
+        nursery: trio.Nursery,
+        received: bytes = b"",
+        patience: float = PATIENCE,
     ) -> None:
         self.peer = peer
         self.link_id = link_id
         self.max_chunk_bytes = max_chunk_bytes
         self._stream = stream
         self._patience = patience
-        limiter = trio.CapacityLimiter(_STORING + 1)
-        self._out = Outbound(stream, max_chunk_bytes, send_window, limits, limiter)
-        self._in = Inbound(stream, self._out, max_chunk_bytes, receive_window, received, limiter)
-        self._nursery: trio.Nursery | None = None
+        self._threads = trio.CapacityLimiter(_STORING + 1)
+        self.outbound = Outbound(stream, max_chunk_bytes, send_window)
+        self.inbound = Inbound(stream, self.outbound, max_chunk_bytes, receive_window, received)
+        self._nursery = nursery
         self._scope = trio.CancelScope()
         self._reason: DwcpError | None = None
         self._over = trio.Event()
         self._gone = trio.Event()
         self._bad_frames = 0
+        nursery.start_soon(self._run)
 
     @property
     def busy(self) -> bool:
-        """Something is on its way, or was and is not closed."""
-        return bool(self._out.moving or self._in.moving)
+        """Whether an object or byte stream is open."""
+        return bool(self.outbound.moving or self.inbound.moving)
 
     # The seam ------------------------------------------------------------------------------
 
@@ -146,11 +112,9 @@ class V1Link:
         limit_bps: int = 0,
         have: Have | None = None,
     ) -> SendingObject:
-        key = self._check(
-            (number, generation), (number, generation) in self._out.moving, chunk_bytes
-        )
+        key = self._check((number, generation), self.outbound.moving, chunk_bytes)
         moving = SendingObject(self, key, source, chunk_bytes, have, priority, limit_bps)
-        self._out.add(moving)
+        self.outbound.add(moving)
         return moving
 
     def receive_object(
@@ -162,45 +126,43 @@ class V1Link:
         chunk_bytes: int,
         have: Have | None = None,
     ) -> ReceivingObject:
-        key = self._check(
-            (number, generation), (number, generation) in self._in.moving, chunk_bytes
-        )
+        key = self._check((number, generation), self.inbound.moving, chunk_bytes)
         moving = ReceivingObject(self, key, target, chunk_bytes, have)
-        self._in.moving[key] = moving
+        self.inbound.moving[key] = moving
         return moving
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> SendingPipe:
-        self._check((number, 0), (number, 0) in self._out.moving, None)
+        self._check((number, 0), self.outbound.moving, None)
         if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
             raise LinkMisuseError("cannot send a byte stream", why="it has no room")
         moving = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
-        self._out.add(moving)
-        self._start(moving.run)
+        self.outbound.add(moving)
+        self._nursery.start_soon(moving.run)
         return moving
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
-        self._check((number, 0), (number, 0) in self._in.moving, None)
+        self._check((number, 0), self.inbound.moving, None)
         if window_bytes <= 0:
             raise LinkMisuseError("cannot receive a byte stream", why="it has no room")
         moving = ReceivingPipe(self, number, fd, window_bytes)
-        self._in.moving[moving.key] = moving
-        self._start(moving.run)
+        self.inbound.moving[moving.key] = moving
+        self._nursery.start_soon(moving.run)
         return moving
 
     def limit(self, bytes_per_second: int) -> None:
-        self._out.limit(bytes_per_second)
+        self.outbound.limit(bytes_per_second)
 
     def statistics(self) -> LinkStatistics:
-        out, idle = self._out, self._out.idle_seconds
+        out, idle = self.outbound, self.outbound.idle_seconds
         streams = 0 if self._over.is_set() else 1
         counters = LinkCounters(
             sent_bytes=out.sent_bytes,
-            received_bytes=self._in.received_bytes,
+            received_bytes=self.inbound.received_bytes,
             wire_sent_bytes=out.wire_bytes,
-            wire_received_bytes=self._in.wire_bytes,
-            duplicate_bytes=self._in.duplicate_bytes,
+            wire_received_bytes=self.inbound.wire_bytes,
+            duplicate_bytes=self.inbound.duplicate_bytes,
             bad_frames=self._bad_frames,
             limited_ns=int(idle["limited"] * 1e9),
             starved_ns=int(idle["starved"] * 1e9),
@@ -242,47 +204,33 @@ class V1Link:
                 await moving.aclose()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
-    # For what moves ------------------------------------------------------------------------
-
-    def kick(self) -> None:
-        """There may be something to send, or leave to send it."""
-        self._out.kick()
-
-    def sort(self) -> None:
-        """A priority changed."""
-        self._out.sort()
+    async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+        """Run a read or write of an object, which may wait for a disk."""
+        return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
     def drop(self, moving: V1Moving) -> None:
-        """It was given up."""
-        self._out.drop(moving)
-        self._in.drop(moving)
-
-    def tell_read(self, key: Key, offset: int) -> None:
-        """Of a byte stream that comes in: everything before *offset* left this end."""
-        self._out.tell_read(key, offset)
-
-    def refuse_failed(self, key: Key, os_errno: int) -> None:
-        """Something that was coming in cannot be taken any more."""
-        self._out.refuse(key, ErrorNumber.SYSTEM, os_errno)
-
-    def received(self, size: int) -> None:
-        self._in.received_bytes += size
+        """Forget an object or byte stream that was aborted."""
+        self.outbound.drop(moving)
+        self.inbound.drop(moving)
 
     def _all(self) -> list[V1Moving]:
-        return [*self._out.moving.values(), *self._in.moving.values()]
+        return [*self.outbound.moving.values(), *self.inbound.moving.values()]
 
     # Running -------------------------------------------------------------------------------
 
-    async def _run(self, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _run(self) -> None:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    self._nursery = nursery
-                    for task in (self._in.receive, self._out.write, self._out.load, self._watch):
+                    for task in (
+                        self.inbound.receive,
+                        self.outbound.write,
+                        self.outbound.load,
+                        self._watch,
+                    ):
                         nursery.start_soon(self._guard, task)
                     for _ in range(_STORING):
-                        nursery.start_soon(self._guard, self._in.store)
-                    task_status.started()
+                        nursery.start_soon(self._guard, self.inbound.store)
         finally:
             self.end(LinkLostError("the link ended", why="this node gave it up"))
             with trio.CancelScope(shield=True):
@@ -302,19 +250,15 @@ class V1Link:
     async def _farewell(self) -> None:
         with trio.move_on_after(_FAREWELL):
             # Half a frame cannot be followed by anything.
-            if self._out.sending_since is None:
+            if self.outbound.sending_since is None:
                 with contextlib.suppress(NovaCronError):
-                    await self._out.send(Frame(FrameType.BYE), b"")
+                    await self.outbound.send(Frame(FrameType.BYE), b"")
         await self._stream.aclose()
 
-    def _start(self, task: Callable[[], Awaitable[None]]) -> None:
-        assert self._nursery is not None
-        self._nursery.start_soon(task)
-
-    def _check(self, key: Key, taken: bool, chunk_bytes: int | None) -> Key:
+    def _check(self, key: Key, taken: Container[Key], chunk_bytes: int | None) -> Key:
         if self._reason is not None:
             raise self._lost()
-        if not key[0] or taken:
+        if not key[0] or key in taken:
             raise LinkMisuseError("cannot begin", why=f"the number {key[0]} is taken")
         if chunk_bytes is not None and not (
             BLOCK_BYTES <= chunk_bytes <= self.max_chunk_bytes and chunk_bytes % BLOCK_BYTES == 0
@@ -328,12 +272,15 @@ class V1Link:
     async def _watch(self) -> None:
         while True:
             await trio.sleep(self._patience / 4)
-            now, since = trio.current_time(), self._out.sending_since
+            now, since = trio.current_time(), self.outbound.sending_since
             if since is not None and now - since > self._patience:
                 raise self._stalled("took nothing")
-            if self._in.in_frame and now - self._in.heard_at > self._patience:
+            if self.inbound.in_frame and now - self.inbound.heard_at > self._patience:
                 raise self._stalled("stopped in the middle of a frame")
-            if self._out.waiting and now - self._out.progress_at > self._patience * _ACK_PATIENCE:
+            if (
+                self.outbound.waiting
+                and now - self.outbound.progress_at > self._patience * _ACK_PATIENCE
+            ):
                 raise self._stalled("acknowledged nothing")
 
     def _stalled(self, what: str) -> LinkLostError:

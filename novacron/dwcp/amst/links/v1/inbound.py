@@ -1,4 +1,4 @@
-"""What a link of protocol v1 receives: frames, each checked, stored and acknowledged."""
+"""The receiving half of a v1 link: each frame is checked, stored and acknowledged."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import Final, TypeAlias
 import trio
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.v1_moving import Key, Signal, V1Moving
-from novacron.dwcp.amst.links.v1_objects import ReceivingObject
-from novacron.dwcp.amst.links.v1_outbound import SEED, ByteStream, Outbound
-from novacron.dwcp.amst.links.v1_pipes import ReceivingPipe
+from novacron.dwcp.amst.links.v1.base import Key, V1Moving
+from novacron.dwcp.amst.links.v1.objects import ReceivingObject
+from novacron.dwcp.amst.links.v1.outbound import SEED, ByteStream, Outbound
+from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe
 from novacron.dwcp.amst.links.wire import Ack, AckKind, ErrorNumber, Frame, FrameError, FrameType
 from novacron.dwcp.errors import LinkLostError
 
@@ -32,7 +32,6 @@ class Inbound:
         max_chunk_bytes: int,
         window_bytes: int,
         received: bytes,
-        limiter: trio.CapacityLimiter,
     ) -> None:
         self.moving: dict[Key, Receiving] = {}
         self.in_frame = False
@@ -45,11 +44,10 @@ class Inbound:
         self._outbound = outbound
         self._max_chunk_bytes = max_chunk_bytes
         self._window_bytes = window_bytes
-        self._limiter = limiter
         self._input = bytearray(received)
         self._sequence = 1
         self._arrived: deque[tuple[ReceivingObject, Frame, bytearray]] = deque()
-        self._delivered = Signal()
+        self._delivered = trio.lowlevel.ParkingLot()
         self._held_bytes = 0
         """Of chunks that are not written yet."""
 
@@ -85,7 +83,7 @@ class Inbound:
             or len(self._arrived) >= _MAX_WAITING
             or len(self._outbound.acks) >= _MAX_WAITING
         ):
-            await self._outbound.acks_taken.wait()
+            await self._outbound.acks_taken.park()
 
     async def _take(self, size: int) -> bytearray:
         taken = bytearray(size)
@@ -146,7 +144,7 @@ class Inbound:
         elif moving.begin(frame.offset):
             self._held_bytes += frame.raw_size
             self._arrived.append((moving, frame, payload))
-            self._delivered.notify()
+            self._delivered.unpark_all()
         else:
             self.duplicate_bytes += frame.raw_size
             self._answer(AckKind.CHUNK, frame, frame.raw_size)
@@ -160,7 +158,7 @@ class Inbound:
             self._misfit(moving, frame)
             return
         self._arrived.append((moving, frame, payload))
-        self._delivered.notify()
+        self._delivered.unpark_all()
 
     def _take_segment(self, frame: Frame, payload: bytearray) -> None:
         content = bytes(wire.check_content(payload)) if frame.type == FrameType.SEGMENT else b""
@@ -190,7 +188,7 @@ class Inbound:
         """Write what arrived, for ever; several tasks do."""
         while True:
             if not self._arrived:
-                await self._delivered.wait()
+                await self._delivered.park()
                 continue
             moving, frame, payload = self._arrived.popleft()
             try:
@@ -208,11 +206,11 @@ class Inbound:
             return
         if frame.type == FrameType.DATA:
             kind, size = AckKind.CHUNK, frame.raw_size
-            failure = await moving.store(frame.offset, payload, self._limiter)
+            failure = await moving.store(frame.offset, payload)
             self.received_bytes += 0 if failure else size
         else:
             kind, size = AckKind.ZERO, wire.read_zero_run(frame, payload)
-            failure = await moving.store_zeros(frame.offset, size, self._limiter)
+            failure = await moving.store_zeros(frame.offset, size)
         if failure:
             self._refuse(frame, ErrorNumber.SYSTEM, failure)
             return

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.dwcp.amst.links.streams.core import (
+from novacron.dwcp.amst.links.stream_count import (
     FORGET_AFTER,
     HISTORY,
     MEASURE_LIMIT,
@@ -18,7 +18,7 @@ from novacron.dwcp.amst.links.streams.core import (
     Reason,
     Sample,
 )
-from tests.dwcp.amst.links.streams.simulator import Path, Run, run
+from tests.dwcp.amst.links.simulator import Path, Run, run
 
 MB = 1e6
 CAPPED = {

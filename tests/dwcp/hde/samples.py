@@ -2,6 +2,9 @@
 
 Every one is packed by the product's own message types, so a dictionary knows the keys, the order and
 the ranges that go over the wire. The same seed gives the same messages.
+
+``python -m tests.dwcp.hde.samples`` makes the dictionary anew. One that was shipped is never changed,
+only followed by another: nodes tell dictionaries apart by id and hash.
 """
 
 from __future__ import annotations
@@ -36,8 +39,11 @@ from novacron.dwcp.amst.transfers.messages import (
     Trouble,
     pack,
 )
+from novacron.dwcp.hde.dictionary import SHIPPED, file_of
+from novacron.dwcp.hde.training import DEFAULT_BYTES, train_content
 from novacron.dwcp.messages import Message
 
+SHIPPED_VERSION: Final = 1
 SEED: Final = 108
 """Of the shipped dictionary."""
 
@@ -217,3 +223,12 @@ def messages(count: int, seed: int = SEED) -> list[bytes]:
     while len(found) < count:
         found += map(pack, author.transfer())
     return found[:count]
+
+
+def shipped_content() -> bytes:
+    return train_content(messages(4000), DEFAULT_BYTES)
+
+
+if __name__ == "__main__":
+    path = SHIPPED / f"{SHIPPED_VERSION}.zdict"
+    path.write_bytes(file_of(SHIPPED_VERSION, shipped_content()))

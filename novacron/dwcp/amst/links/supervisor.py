@@ -1,18 +1,19 @@
-"""What keeps a link: its connections are dialled, counted, replaced and given up here."""
+"""The supervisor of a link: dials its streams, replaces lost ones, and ends an idle or dead link."""
 
 from __future__ import annotations
 
 import logging
+import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
 import trio
 
+from novacron.address import join_address
 from novacron.config.schema import AcpSettings, AmstSettings
-from novacron.dwcp.acp.classes.core import DCTCP, NEAR_US, SAME_HOST, PathClass
-from novacron.dwcp.acp.steering import UNKNOWN_RTT, Steering
+from novacron.dwcp.acp.algorithms import DCTCP, SAME_HOST, PathClass
+from novacron.dwcp.acp.pacer import UNKNOWN_RTT, Pacer
 from novacron.dwcp.amst.links.congestion import Choice, Congestion
-from novacron.dwcp.amst.links.dialling import Dialler
 from novacron.dwcp.amst.links.metrics import (
     BAD_FRAMES,
     BYTES,
@@ -23,9 +24,10 @@ from novacron.dwcp.amst.links.metrics import (
     WIRE_BYTES,
 )
 from novacron.dwcp.amst.links.native import NativeLink
-from novacron.dwcp.amst.links.streams.core import Controller, Sample
+from novacron.dwcp.amst.links.stream_count import Controller, Sample
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Link, LinkCounters, StreamStatistics
+from novacron.environment.path import NEAR_US
 from novacron.errors import DwcpError, NovaCronError
 
 logger = logging.getLogger("novacron.dwcp")
@@ -51,7 +53,7 @@ NOT_SET_UP: Final = "the other node, which asked for the link, has not set it up
 
 
 class Supervisor(Protocol):
-    """Keeps one link; made with it, then run once and closed."""
+    """Keeps one link alive. The registry runs it once, then closes it."""
 
     heard_close: bool
     """The other node said that it closed the link."""
@@ -85,8 +87,54 @@ class Supervisor(Protocol):
     def statistics(self) -> dict[str, Any]: ...
 
 
+class Connector:
+    """Connects to a peer's data port, by whichever address of its name accepts."""
+
+    def __init__(self, host: str, port: int, congestion: Congestion, peer: str) -> None:
+        self._host = host
+        self._port = port
+        self._congestion = congestion
+        self._peer = peer
+        self._reached: tuple[int, Any] | None = None
+        """The address that took the last connection: the others are tried after it."""
+
+    async def connect(self, seconds: float) -> tuple[socket.socket, Choice]:
+        """Each address gets its share of *seconds*.
+
+        Raises:
+          OSError: none took a connection; the reason of the last one.
+        """
+        give_up = trio.current_time() + seconds
+        failure = OSError("no connection in time")
+        with trio.move_on_after(seconds):
+            found = await trio.socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+            places = list(dict.fromkeys((place[0], place[4]) for place in found))
+            places.sort(key=lambda place: place != self._reached)
+            for left, place in zip(range(len(places), 0, -1), places, strict=True):
+                with trio.move_on_after((give_up - trio.current_time()) / left):
+                    try:
+                        connected = await self._connect_to(*place)
+                    except OSError as exc:
+                        failure = exc
+                    else:
+                        self._reached = place
+                        return connected
+        raise failure
+
+    async def _connect_to(self, family: int, address: Any) -> tuple[socket.socket, Choice]:
+        connection = trio.socket.socket(family, socket.SOCK_STREAM)
+        try:
+            choice = self._congestion.apply(connection.fileno(), str(address[0]), self._peer)
+            await connection.connect(address)
+            choice = self._congestion.confirm(connection.fileno(), choice, self._peer)
+        except BaseException:
+            connection.close()
+            raise
+        return socket.socket(fileno=connection.detach()), choice
+
+
 class NativeSupervisor:
-    """Of a link of the C engine. The initiator dials; both watch."""
+    """Supervises a link of the C engine. Only the initiator dials; both ends watch the streams."""
 
     def __init__(
         self,
@@ -110,11 +158,11 @@ class NativeSupervisor:
         dial_rdma: Where RDMA was agreed on.
         rdma_why: Why it was not, otherwise.
         """
-        self._link = link
+        self.link = link
         self.heard_close = False
         self._host = host
-        self._port = port
-        self._dialler = Dialler(host, port, congestion, link.peer)
+        self._address = join_address(host, port)
+        self._connector = Connector(host, port, congestion, link.peer)
         self._initiator = initiator
         self._settings = settings
         self._congestion = congestion
@@ -123,7 +171,7 @@ class NativeSupervisor:
         """Of the streams over TCP, by id."""
         settled = acp or AcpSettings(queue="off")
         off = "it is on the same host" if self._path().name == SAME_HOST else ""
-        self._steering = Steering(link, settled, off=off)
+        self._pacer = Pacer(link, settled, off=off)
         self._dial_rdma = dial_rdma
         self._rdma_stream: int | None = None
         if dial_rdma is not None:
@@ -137,7 +185,7 @@ class NativeSupervisor:
         )
         self._open: dict[int, float] = {}
         """Streams, and since when."""
-        self._dialling = 0
+        self._connecting = 0
         self._greeting: set[int] = set()
         self._retiring: set[int] = set()
         self._next_id = 1
@@ -150,15 +198,11 @@ class NativeSupervisor:
         self._shown = link.mover, 0
 
     @property
-    def link(self) -> NativeLink:
-        return self._link
-
-    @property
     def over(self) -> bool:
-        return self._link.over
+        return self.link.over
 
     async def ready(self) -> NativeLink:
-        return self._link  # what is given to it waits for its first connection
+        return self.link  # what is given to it waits for its first connection
 
     def end(self, reason: DwcpError) -> None:
         self.link.end(reason)
@@ -174,7 +218,7 @@ class NativeSupervisor:
             nursery.start_soon(self._watch_streams)
             nursery.start_soon(self._watch_life)
             nursery.start_soon(self._control)
-            nursery.start_soon(self._steer)
+            nursery.start_soon(self._pace)
             if self._initiator:
                 nursery.start_soon(self._dial_missing)
                 if self._dial_rdma is not None:
@@ -187,7 +231,7 @@ class NativeSupervisor:
         controller = self._controller
         return {
             "role": "initiator" if self._initiator else "acceptor",
-            "address": f"{self._host}:{self._port}" if self._initiator else None,
+            "address": self._address if self._initiator else None,
             "streams_wanted": controller.target if self._initiator else None,
             "bound_by": controller.bound_by,
             "decisions": [
@@ -208,7 +252,7 @@ class NativeSupervisor:
             },
             "path": self._path()._asdict(),
             "congestion": {"other_end": self._peer_congestion, **self._summary()},
-            "queue": self._steering.statistics(),
+            "queue": self._pacer.statistics(),
             "counters": self.link.counters()._asdict(),
             "streams": [self._described(stream) for stream in self.link.streams()],
         }
@@ -234,18 +278,18 @@ class NativeSupervisor:
     # What kind of path it is -------------------------------------------------------------------
 
     def _path(self) -> PathClass:
-        return self._congestion.classify(self._link.peer, self._host)
+        return self._congestion.classify(self.link.peer, self._host)
 
     def accept(self, fd: int, host: str, stream_id: int) -> None:
         """A connection that the initiator made, before the link has it."""
-        choice = self._congestion.accept(fd, host, self._link.peer, self._peer_congestion)
+        choice = self._congestion.accept(fd, host, self.link.peer, self._peer_congestion)
         self._choices[stream_id] = choice
         while len(self._choices) > MOST_CHOICES:
             del self._choices[min(self._choices)]
 
-    async def _steer(self) -> None:
+    async def _pace(self) -> None:
         while True:
-            pause = self._steering.observe()
+            pause = self._pacer.observe()
             await trio.sleep(pause)
 
     def _leave_dctcp(self, streams: list[StreamStatistics]) -> None:
@@ -340,12 +384,12 @@ class NativeSupervisor:
             while True:
                 self._wake = trio.Event()
                 staying = len(self._open.keys() - self._retiring)
-                missing = self._wanted() - staying - len(self._greeting) - self._dialling
+                missing = self._wanted() - staying - len(self._greeting) - self._connecting
                 if missing > 0 and trio.current_time() < self._dial_at:
                     await trio.sleep_until(self._dial_at)
                     continue
-                for _ in range(min(missing, DIALS_AT_ONCE - self._dialling)):
-                    self._dialling += 1
+                for _ in range(min(missing, DIALS_AT_ONCE - self._connecting)):
+                    self._connecting += 1
                     nursery.start_soon(self._dial)
                 if missing < 0:
                     self._retire(-missing)
@@ -359,7 +403,7 @@ class NativeSupervisor:
         """One connection, handed to the engine; a failure is noted and tried again after a pause."""
         failure = ""
         try:
-            connection, choice = await self._dialler.connect(DIAL_TIMEOUT)
+            connection, choice = await self._connector.connect(DIAL_TIMEOUT)
             stream_id = self._next_id
             self._next_id += 1
             self._choices[stream_id] = choice
@@ -370,7 +414,7 @@ class NativeSupervisor:
         except LinkLostError as exc:
             failure = exc.why or exc.what
         finally:
-            self._dialling -= 1
+            self._connecting -= 1
         if failure:
             self._fail(failure)
         self._wake.set()
@@ -453,7 +497,7 @@ class NativeSupervisor:
             window_share=known * (after.window_ns - before.window_ns) / stream_ns,
             smoothed_rtt=median([s.rtt_us for s in measured]) / 1e6,
             least_rtt=min(s.min_rtt_us for s in measured) / 1e6 if measured else 0.0,
-            paced=sent >= received and self._steering.binding,
+            paced=sent >= received and self._pacer.binding,
         )
 
     def _count(self) -> None:

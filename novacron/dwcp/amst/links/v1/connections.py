@@ -8,10 +8,10 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from novacron.dwcp.amst.links import v1
-from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
 from novacron.dwcp.amst.links.negotiation import Agreement
+from novacron.dwcp.amst.links.supervisor import IDLE_AFTER
+from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.wire import LINK_ID_BYTES
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Link
@@ -21,7 +21,6 @@ from novacron.network.transport import PeerIdentity, Stream
 
 CONNECT_TIMEOUT: Final = 15.0
 """Seconds for the connection of a link, after which the link is none."""
-IDLE_AFTER: Final = 60.0
 PREAMBLE: Final = b"novacron-dwcp-v1"
 """Then the link's id. It is said inside TLS and needs no proof of its own: the link has to be one with
 the node that the certificate was issued for."""
@@ -39,15 +38,12 @@ class Certificates(Protocol):
 class V1Connections:
     """Makes the supervisors of version 1 links, and brings accepted connections to them."""
 
-    def __init__(
-        self, certificates: Certificates, congestion: Congestion, nursery: trio.Nursery
-    ) -> None:
+    def __init__(self, certificates: Certificates, nursery: trio.Nursery) -> None:
         self._certificates = certificates
-        self._congestion = congestion
         self._nursery = nursery
         self._awaited: dict[bytes, V1Supervisor] = {}
 
-    async def keeper(
+    async def supervisor(
         self,
         peer: str,
         agreement: Agreement,
@@ -66,7 +62,7 @@ class V1Connections:
         if initiator:
             stream = await self._dial(host, port, agreement.link_id)
             await self._check(stream, peer)
-            await supervisor.open(stream)
+            supervisor.open(stream)
         else:
             self._awaited[agreement.link_id] = supervisor
         return supervisor
@@ -112,7 +108,7 @@ class V1Connections:
             return "bad_proof"
         self._awaited.pop(supervisor.agreement.link_id, None)
         await stream.send_all(WELCOME)
-        await supervisor.open(stream, said[size:])
+        supervisor.open(stream, said[size:])
         return ""
 
     async def _dial(self, host: str, port: int, link_id: bytes) -> Stream:
@@ -147,7 +143,7 @@ class V1Connections:
 
 
 class V1Supervisor:
-    """A :class:`~novacron.dwcp.amst.links.supervision.Supervisor` of a link with one TLS connection. That
+    """A :class:`~novacron.dwcp.amst.links.supervisor.Supervisor` of a link with one TLS connection. That
     one lost, the link is over: version 1 replaces nothing."""
 
     def __init__(
@@ -162,23 +158,20 @@ class V1Supervisor:
         self.heard_close = False
         self._initiator = initiator
         self._nursery = nursery
-        self._link: v1.V1Link | None = None
-        self._connected = trio.Event()
+        self.link: V1Link | None = None
+        self._settled = trio.Event()
+        """The link has its connection, or will never have one."""
         self._over = trio.Event()
         self._reason: DwcpError | None = None
-
-    @property
-    def link(self) -> Link | None:
-        return self._link
 
     @property
     def over(self) -> bool:
         return self._over.is_set()
 
-    async def open(self, stream: Stream, received: bytes = b"") -> None:
+    def open(self, stream: Stream, received: bytes = b"") -> None:
         """Give it its connection, which is closed with the link."""
         agreement = self.agreement
-        self._link = await v1.open_link(
+        self.link = V1Link(
             stream,
             peer=self.peer,
             link_id=agreement.link_id,
@@ -188,27 +181,25 @@ class V1Supervisor:
             nursery=self._nursery,
             received=received,
         )
-        self._connected.set()
+        self._settled.set()
 
     async def ready(self) -> Link:
-        while self._link is None and self._reason is None:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(_then_cancel, self._connected, nursery.cancel_scope)
-                nursery.start_soon(_then_cancel, self._over, nursery.cancel_scope)
-        if self._link is None:
+        await self._settled.wait()
+        if self.link is None:
             assert self._reason is not None
             raise self._reason
-        return self._link
+        return self.link
 
     def end(self, reason: DwcpError) -> None:
         if self._reason is None:
             self._reason = reason
             self._over.set()
+            self._settled.set()
 
     async def run(self) -> DwcpError:
         with trio.move_on_after(CONNECT_TIMEOUT):
-            await self._connected.wait()
-        if self._link is None:
+            await self._settled.wait()
+        if self.link is None:
             self.end(LinkLostError("the link was lost", why="the other node never connected"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
@@ -218,7 +209,7 @@ class V1Supervisor:
         return self._reason
 
     async def _watch(self) -> None:
-        link = self._link
+        link = self.link
         if link is None:
             return
         idle_since = trio.current_time()
@@ -233,18 +224,13 @@ class V1Supervisor:
                 self.end(LinkLostError("the link was closed", why="nothing moved on it"))
 
     async def aclose(self) -> None:
-        if self._link is not None:
-            await self._link.aclose()
+        if self.link is not None:
+            await self.link.aclose()
 
     def statistics(self) -> dict[str, Any]:
         found: dict[str, Any] = {"role": "initiator" if self._initiator else "acceptor"}
-        if self._link is not None:
-            counters, streams = self._link.statistics()
+        if self.link is not None:
+            counters, streams = self.link.statistics()
             found["counters"] = counters._asdict()
             found["streams"] = [stream._asdict() for stream in streams]
         return found
-
-
-async def _then_cancel(event: trio.Event, scope: trio.CancelScope) -> None:
-    await event.wait()
-    scope.cancel()

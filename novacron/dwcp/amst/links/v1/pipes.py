@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.dwcp.amst.links.v1_moving import Signal, V1Moving, unreadable, unwritable
-from novacron.dwcp.amst.links.wire import FrameError
+from novacron.dwcp.amst.links.v1.base import V1Moving
+from novacron.dwcp.amst.links.wire import ErrorNumber, FrameError
+from novacron.dwcp.errors import unreadable, unwritable
 from novacron.errors import DwcpError
 
 if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1 import V1Link
+    from novacron.dwcp.amst.links.v1.link import V1Link
 
 
 class V1Pipe(V1Moving):
@@ -27,11 +28,11 @@ class V1Pipe(V1Moving):
     ) -> None:
         super().__init__(link, (number, 0), 0, priority, 0)
         self.window_bytes = window_bytes
-        self.signal = Signal()
+        self.signal = trio.lowlevel.ParkingLot()
         self._scope = trio.CancelScope()
         self._descriptor = os.dup(descriptor)
         os.set_blocking(self._descriptor, False)
-        # Whoever closes the pipe waits for its task, also where that has not yet begun.
+        # aclose waits for the task, even if the task has not started yet.
         self._users += 1
 
     async def run(self) -> None:
@@ -89,7 +90,7 @@ class SendingPipe(V1Pipe):
             self._end_taken = True
         self._taken += len(segment)
         self._segment = b""
-        self.signal.notify()
+        self.signal.unpark_all()
         return offset, segment
 
     def acknowledged(self, size: int) -> None:
@@ -106,7 +107,7 @@ class SendingPipe(V1Pipe):
             raise FrameError("the peer broke the protocol", why="it read more than was sent")
         self._read = max(self._read, offset)
         self._done_bytes = self._read
-        self.signal.notify()
+        self.signal.unpark_all()
         self._finish_if_done()
 
     def _finish_if_done(self) -> None:
@@ -117,7 +118,7 @@ class SendingPipe(V1Pipe):
         while not self._ended:
             room = self.window_bytes - (self._taken - self._read)
             if self._segment or room <= 0:
-                await self.signal.wait()
+                await self.signal.park()
                 continue
             await trio.lowlevel.checkpoint()
             try:
@@ -129,7 +130,7 @@ class SendingPipe(V1Pipe):
                 self.finish(unreadable(exc.strerror or str(exc)))
                 return
             self._ended = not self._segment
-            self._link.kick()
+            self._link.outbound.kick()
 
 
 class ReceivingPipe(V1Pipe):
@@ -154,20 +155,20 @@ class ReceivingPipe(V1Pipe):
             self._arrived += len(segment)
         else:
             self._end = offset
-        self.signal.notify()
+        self.signal.unpark_all()
 
     async def _pump(self) -> None:
         try:
             while self._end is None or self._waiting:
                 if not self._waiting:
-                    await self.signal.wait()
+                    await self.signal.park()
                     continue
                 segment, self._waiting = self._waiting, bytearray()
                 await self._write(segment)
                 self._tell()
         except OSError as exc:
-            self.finish(unwritable(exc))
-            self._link.refuse_failed(self.key, exc.errno or 0)
+            self.finish(unwritable(exc.strerror or str(exc), exc.errno))
+            self._link.outbound.refuse(self.key, ErrorNumber.SYSTEM, exc.errno or 0)
             return
         if stat.S_ISSOCK(os.fstat(self._descriptor).st_mode):
             with (
@@ -176,7 +177,7 @@ class ReceivingPipe(V1Pipe):
             ):
                 sock.shutdown(socket.SHUT_WR)
         self.finish()
-        self._link.tell_read(self.key, self._written)
+        self._link.outbound.tell_read(self.key, self._written)
 
     async def _write(self, segment: bytearray) -> None:
         view = memoryview(segment)
@@ -191,11 +192,11 @@ class ReceivingPipe(V1Pipe):
             self._written += count
             self._done_bytes += count
             self._moved_bytes += count
-            self._link.received(count)
+            self._link.inbound.received_bytes += count
             if self._written - self._told >= self.window_bytes // 4:
                 self._tell()
 
     def _tell(self) -> None:
         if self._written != self._told:
             self._told = self._written
-            self._link.tell_read(self.key, self._written)
+            self._link.outbound.tell_read(self.key, self._written)

@@ -13,8 +13,8 @@ from trio.testing import MockClock
 
 from novacron._native.tcp import TcpInfo
 from novacron.config.schema import DetectionSettings
-from novacron.dwcp.acp import sampling
-from novacron.dwcp.acp.sampling import BURST_PAUSE, BURST_PINGS, MOST_PATHS, PathSampler
+from novacron.dwcp.acp import sampler as sampling
+from novacron.dwcp.acp.sampler import BURST_PAUSE, BURST_PINGS, MOST_PATHS, PathSampler
 from novacron.dwcp.link import LinkCounters, LinkStatistics, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import Trip
@@ -92,7 +92,7 @@ async def test_a_new_peer_is_measured_by_a_burst_of_pings(make_node: MakeNode) -
         assert found.segments >= BURST_PINGS
         assert (found.loss, found.rate_bps, found.rates) == (0.0, 0, 0)
         assert judge.observed[-1] == found
-        assert sampler.measures() == [found]
+        assert list(sampler._paths) == [found.peer]
 
 
 async def test_a_node_without_peers_waits_and_starts_with_the_first(make_node: MakeNode) -> None:
@@ -323,7 +323,7 @@ async def test_more_paths_than_are_kept_push_out_the_oldest(
         peers.found = [FakeSession(str(n))]
         await sampler.sample()
         await trio.sleep(1)
-    assert [each.peer for each in sampler.measures()] == ["2", "3", "4", "5"]
+    assert list(sampler._paths) == ["2", "3", "4", "5"]
     assert judge.forgotten == ["0", "1"]
     assert MOST_PATHS == 1024
 

@@ -8,18 +8,17 @@ from array import array
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-import trio
-
 from novacron.dwcp import runs
-from novacron.dwcp.amst.links.v1_moving import Key, V1Moving, unreadable, unwritable
+from novacron.dwcp.amst.links.v1.base import Key, V1Moving
 from novacron.dwcp.amst.links.wire import CHECKSUM_BYTES, HEADER_BYTES, check_content
 from novacron.dwcp.chunks import read_exactly
+from novacron.dwcp.errors import SOURCE_SHRANK, unreadable, unwritable
 from novacron.dwcp.link import Have, Source, Target, chunk_count
 from novacron.dwcp.tree import zero_leaf
 from novacron.record import Record
 
 if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1 import V1Link
+    from novacron.dwcp.amst.links.v1.link import V1Link
 
 BLOCK_BYTES: Final = 4096
 """Holes are kept in units of a page: file systems know no smaller ones that matter."""
@@ -128,14 +127,14 @@ class SendingObject(V1Object):
         """Bytes of the chunk that comes next."""
         return self.chunk_size(self._run[0])
 
-    async def next_piece(self, limiter: trio.CapacityLimiter) -> Piece | None:
+    async def next_piece(self) -> Piece | None:
         """None: it cannot be read, and is finished."""
         first, count = self._run
         with self.used():
             try:
-                piece = await trio.to_thread.run_sync(self._read, first, count, limiter=limiter)
+                piece = await self._link.in_thread(self._read, first, count)
             except EOFError:
-                self.finish(unreadable("it is shorter than it was when the transfer began"))
+                self.finish(unreadable(SOURCE_SHRANK))
                 return None
             except OSError as exc:
                 self.finish(unreadable(exc.strerror or str(exc)))
@@ -222,7 +221,7 @@ class ReceivingObject(V1Object):
         self._arriving.add(index)
         return True
 
-    async def store(self, offset: int, payload: bytearray, limiter: trio.CapacityLimiter) -> int:
+    async def store(self, offset: int, payload: bytearray) -> int:
         """Write a chunk, of which ``payload`` is content and checksum; returns 0, or an errno, and
         then the object is finished.
 
@@ -232,9 +231,9 @@ class ReceivingObject(V1Object):
         index = offset // self.chunk_bytes
         try:
             with self.used():
-                await trio.to_thread.run_sync(self._write, offset, payload, limiter=limiter)
+                await self._link.in_thread(self._write, offset, payload)
         except OSError as exc:
-            self.finish(unwritable(exc))
+            self.finish(unwritable(exc.strerror or str(exc), exc.errno))
             return exc.errno or errno.EIO
         finally:
             self._arriving.discard(index)
@@ -242,17 +241,17 @@ class ReceivingObject(V1Object):
         self._moved_bytes += self._note(index, 1)
         return 0
 
-    async def store_zeros(self, offset: int, size: int, limiter: trio.CapacityLimiter) -> int:
+    async def store_zeros(self, offset: int, size: int) -> int:
         """As :meth:`store`, of a run of zeros."""
         begin, end = offset, offset + size
         try:
             while not self._target.sparse and begin < end and not self.aborted:
                 part = min(_ZERO_SLICE, end - begin)
                 with self.used():
-                    await trio.to_thread.run_sync(self._write_zeros, begin, part, limiter=limiter)
+                    await self._link.in_thread(self._write_zeros, begin, part)
                 begin += part
         except OSError as exc:
-            self.finish(unwritable(exc))
+            self.finish(unwritable(exc.strerror or str(exc), exc.errno))
             return exc.errno or errno.EIO
         first = offset // self.chunk_bytes
         count = chunk_count(size, self.chunk_bytes)

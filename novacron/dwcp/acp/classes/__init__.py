@@ -1,1 +1,0 @@
-"""What kind of path leads to a node, and which congestion control suits it."""

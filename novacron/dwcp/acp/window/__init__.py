@@ -1,1 +1,0 @@
-"""The samples of one path that are looked back on."""

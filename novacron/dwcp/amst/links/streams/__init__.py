@@ -1,1 +1,0 @@
-"""How many connections a link has."""
