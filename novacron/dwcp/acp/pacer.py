@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from novacron.config.schema import AcpSettings
-from novacron.dwcp.acp.queue.core import QueueController, Sample, State, Verdict
+from novacron.dwcp.acp.queue import QueueController, Sample, State, Verdict
 from novacron.dwcp.link import StreamStatistics, Traffic
 
 INTERVAL: Final = 0.05

@@ -1,4 +1,4 @@
-"""From samples of a path to figures of it. No clock, no socket: every call names the time.
+"""Round trip, jitter, loss and rate of a path, from its recent samples. Pure: callers pass the time.
 
 The kernel measures the round trip with every acknowledgement, and no event loop of either node is in
 what it measures. But it smooths, with gain 1/8. While data moves that is settled within milliseconds;
@@ -17,7 +17,7 @@ from novacron.environment.path import PathMeasure
 from novacron.record import Record
 
 GAIN: Final = 0.25
-"""Of the smoothed round trip. RFC 6298 has 1/8 for a sample each round trip; with ten samples in all
+"""Gain of the smoothed round trip. RFC 6298 has 1/8 for a sample each round trip; with ten samples in all
 that would still show the first."""
 BUSY_SEGMENTS: Final = 10
 """Acknowledged segments in a round from which on the kernel's round trip, smoothed with gain 1/8,
@@ -42,7 +42,7 @@ JITTER_SECONDS: Final = 30.0
 MOST_ROUNDS: Final = 128
 """Entries of counts and of rates, whatever the interval."""
 MOST_CONNECTIONS: Final = 1024
-"""Of one path whose last counters are remembered; four times what a link may have at once, so that
+"""Connections of a path whose last counters are remembered; four times what a link may have at once, so that
 one that was replaced, or was not looked at for a while, is not counted from its beginning again."""
 
 

@@ -11,7 +11,7 @@ from novacron.dwcp.link import Coding
 
 MIN_LEVEL: Final = -7
 MAX_LEVEL: Final = 19
-"""Of zstd. Past it a window is larger than any chunk."""
+"""Levels of zstd. Past the highest, a window is larger than any chunk."""
 _CHOICE: Final = re.compile(r"|auto|off|lz4|zstd(:-?[0-9]{1,2})?")
 _POLICIES: Final = {"auto": "adaptive", "off": "off"}
 

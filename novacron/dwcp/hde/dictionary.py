@@ -22,7 +22,7 @@ HEADER: Final = struct.Struct(">4sBxHI32s")
 ZSTD_MAGIC: Final = b"\x37\xa4\x30\xec"
 """What a zstd dictionary begins with, RFC 8878, 5."""
 MAX_BYTES: Final = 256 * 1024
-"""Of a dictionary. Past a few ten KiB they do not gain anything here; what is read is bounded."""
+"""The largest dictionary. Past a few ten KiB they do not gain anything here; what is read is bounded."""
 SHIPPED: Final = Path(__file__).parent / "dictionaries"
 RETRAINED: Final = 0x8000
 """Ids from here on are of dictionaries that operators made, and come from their content: two that
@@ -105,7 +105,7 @@ def _unusable(path: Path, why: str, key: str) -> DictionaryError:
 
 
 def shipped_paths() -> Iterator[Path]:
-    """Of the package's own, the newest first. An old one stays as long as nodes that have no newer
+    """The package's own dictionaries, the newest first. An old one stays as long as nodes that have no newer
     one are about."""
     numbered = [(int(path.stem), path) for path in SHIPPED.glob("*.zdict") if path.stem.isdecimal()]
     for _, path in sorted(numbered, reverse=True):

@@ -48,7 +48,7 @@ class StageSeconds(Record):
     encode: float = 0.0
     seal: float = 0.0
     decode: float = 0.0
-    """Of what was received: codec, difference and checksum."""
+    """At the receiver: codec, difference and checksum."""
 
     def plus(self, other: StageSeconds) -> StageSeconds:
         return StageSeconds(*(mine + its for mine, its in zip(self, other, strict=True)))
@@ -92,7 +92,7 @@ class CodingReport(Record):
 
     @property
     def bytes(self) -> int:
-        """Of content, zeros included."""
+        """Bytes of content, zeros included."""
         return self.zero.bytes + self.raw.bytes + self.lz4.bytes + self.zstd.bytes
 
     @property
@@ -157,7 +157,7 @@ class CodingReport(Record):
 
 
 NOTHING: Final = CodingReport()
-"""Of what was not encoded."""
+"""The report of something that was not encoded."""
 
 
 def _of(kind: type[R], values: Mapping[str, Any]) -> R:

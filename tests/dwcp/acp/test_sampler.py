@@ -136,7 +136,7 @@ async def test_streams_that_carry_data_are_sampled(
     a, b = pair
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
-        other = await until(lambda: b.keeper().link if len(b.links) else None)
+        other = await until(lambda: b.supervisor().link if len(b.links) else None)
         sampler = PathSampler(a.node.network, lambda: [link], SETTINGS, None)
         await sampler.sample()
         before = sampler.measure(b.id)

@@ -25,7 +25,7 @@ logger = logging.getLogger("novacron.dwcp")
 MAX_GREETINGS: Final = 512
 """Connections that have not said yet what they are."""
 MAX_GREETINGS_OF_HOST: Final = 256
-"""Of one address: as many as a link may have connections, and half of all, so that nobody alone keeps
+"""From one address: as many as a link may have connections, and half of all, so that nobody alone keeps
 the others out."""
 GREETING_TIMEOUT: Final = 5.0
 TLS_HANDSHAKE: Final = 0x16

@@ -38,7 +38,7 @@ SHORT_MEMORY: Final = 10.0
 """Seconds for a verdict that is in doubt: something else held the link meanwhile, or the gain was small
 enough to be noise after all."""
 BOUND_SHARE: Final = 0.5
-"""Of the streams' time spent waiting for something, above which that something is the bottleneck."""
+"""Share of the streams' time spent waiting for something, above which that something is the bottleneck."""
 QUEUE_RATIO: Final = 2.5
 """Smoothed over least round trip above which there is a queue worth worrying about."""
 STANDING_QUEUE: Final = 0.01
@@ -59,7 +59,7 @@ RISING: Final = 0.03
 FIRST_NOISE: Final = 0.1
 """Standard deviation of an interval's goodput, relative to it, before any was measured."""
 NOISE_WEIGHT: Final = 0.2
-"""Of the newest interval in the noise."""
+"""Weight of the newest interval in the noise."""
 SHORTEST: Final = 0.01
 """Seconds of an interval that says anything."""
 OTHER_PATH: Final = 1.5
@@ -91,7 +91,7 @@ class Sample(Record):
     streams: int
     """Open at its end."""
     starved_share: float
-    """Of the streams' time, 0 to 1: ready, and nothing to send."""
+    """Share of the streams' time, 0 to 1: ready, and nothing to send."""
     limited_share: float
     """Ready, and held by a rate limit."""
     window_share: float

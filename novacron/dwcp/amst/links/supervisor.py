@@ -168,7 +168,7 @@ class NativeSupervisor:
         self._congestion = congestion
         self._peer_congestion = peer_congestion
         self._choices: dict[int, Choice] = {}
-        """Of the streams over TCP, by id."""
+        """The congestion control of each TCP stream, by id."""
         settled = acp or AcpSettings(queue="off")
         off = "it is on the same host" if self._path().name == SAME_HOST else ""
         self._pacer = Pacer(link, settled, off=off)
@@ -267,7 +267,7 @@ class NativeSupervisor:
         }
 
     def _summary(self) -> dict[str, str]:
-        """Of the newest stream; others may differ where the path was found to be another one."""
+        """The choice for the newest stream; others may differ where the path was found to be another one."""
         wanted, why = self._path().congestion, ""
         if self._choices:
             choice = self._choices[max(self._choices)]
@@ -396,7 +396,7 @@ class NativeSupervisor:
                 await self._wake.wait()
 
     def _wanted(self) -> int:
-        """Where RDMA carries, that one is all."""
+        """The number of streams to have; an RDMA channel needs no others."""
         return 1 if self.link.mover == "rdma" else self._controller.target
 
     async def _dial(self) -> None:
@@ -501,7 +501,7 @@ class NativeSupervisor:
         )
 
     def _count(self) -> None:
-        """What was moved since the last time, into the node's metrics."""
+        """Add the traffic since the last call to the node's metrics."""
         now, before = self.link.counters(), self._counted
         if now.sent_bytes < before.sent_bytes:
             return  # the link is gone, and its counters with it

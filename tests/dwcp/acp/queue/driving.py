@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.dwcp.acp.queue.core import QueueController, Sample, State
+from novacron.dwcp.acp.queue import QueueController, Sample, State
 from tests.dwcp.acp.queue.bottleneck import SEGMENT, Path, Sender
 
 INTERVAL = 0.05

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from novacron.dwcp.acp.queue.core import (
+from novacron.dwcp.acp.queue import (
     LEAST_PACE,
     QueueController,
     Sample,

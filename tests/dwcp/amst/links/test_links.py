@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -398,7 +399,7 @@ async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
         session = await a.links.session_with(b.id)
-        restarted = session.peer._replace(boot_id="a later one")
+        restarted = replace(session.peer, boot_id="a later one")
         real = type(session).peer.fget
         peer = property(lambda each: restarted if each is session else real(each))
         monkeypatch.setattr(type(session), "peer", peer)

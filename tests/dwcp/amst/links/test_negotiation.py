@@ -186,7 +186,7 @@ def test_all_reductions_together_fit_the_message() -> None:
         ({"max_streams": 4}, {"max_streams": 5}, "more than was asked for"),
         ({"chunk_bytes": 65536}, {"chunk_bytes": 65537}, "more than was asked for"),
         ({}, {"codecs": ["zstd"]}, "a codec that was not offered"),
-        ({}, {"movers": ["rdma"]}, "a mover that was not offered"),
+        ({}, {"movers": ["rdma"]}, "a transport that was not offered"),
     ],
 )
 def test_an_answer_that_takes_what_was_not_offered_is_refused(

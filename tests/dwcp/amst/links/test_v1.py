@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -125,9 +124,9 @@ async def test_a_peer_that_ignores_the_window_is_not_read() -> None:
     most = 0
     real = ReceivingObject.store
 
-    async def slow(self: ReceivingObject, offset: int, payload: bytearray, limiter: Any) -> int:
+    async def slow(self: ReceivingObject, offset: int, payload: bytearray) -> int:
         await go.wait()
-        return await real(self, offset, payload, limiter)
+        return await real(self, offset, payload)
 
     with mock.patch.object(ReceivingObject, "store", slow):
         async with opened(patience=30) as (link, peer):

@@ -19,7 +19,7 @@ from novacron.record import Record
 Sending: TypeAlias = SendingObject | SendingPipe
 
 SEED: Final = 0
-"""Of the headers' checksums: TLS tells one link from another."""
+"""Seed of the headers' checksums: TLS tells one link from another."""
 _SHORTEST_WAIT: Final = 0.0005
 _SLICE_BYTES: Final = 256 * 1024
 """Given to TLS at once. Less costs calls; more, and a slow line that does move looks like one that

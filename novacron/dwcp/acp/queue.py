@@ -1,4 +1,4 @@
-"""How fast a link sends, all its streams together, decided from what each interval showed.
+"""The queue controller: decides how fast a link sends, so that no queue builds on its path. Pure.
 
 A queue on the path shows as round trips longer than the least one. The pace follows the rate at which
 data arrives, corrected by how far the queue is from a small target: above it less is sent than arrives,
@@ -6,7 +6,7 @@ so that the queue shrinks before anything is lost; below it more, faster the lon
 
 Where each part comes from: reacting to delay rather than loss, in steps proportional to the delay, and
 growing faster after several intervals without a queue, is TIMELY (Mittal et al., SIGCOMM 2015). A target
-that is smaller for whoever sends more, by which transfers that share a queue come to equal rates, is
+that is smaller for a link that sends more, by which transfers that share a queue come to equal rates, is
 Swift's flow scaling (Kumar et al., SIGCOMM 2020). Slowing down once after the start and from time to
 time, to see the path without a queue of one's own, is LEDBAT++ (draft-irtf-iccrg-ledbat-plus-plus). The
 window of the least round trip, and a mode for paths where others fill the queue whatever we do, are
@@ -20,18 +20,11 @@ from collections import deque
 from math import inf, log
 from typing import Final
 
-from novacron.dwcp.acp.queue.least import (
-    BELIEVED,
-    CONTESTED_BELIEVED,
-    LONGEST_DRAIN,
-    WINDOW,
-    Least,
-)
 from novacron.record import Record
 
 LEAST_TARGET: Final = 0.15
 MOST_TARGET: Final = 0.8
-"""Queueing delay that is aimed at, in least round trips: for whoever sends much, and little. With the
+"""Queueing delay that is aimed at, in least round trips: for a link that sends much, and little. With the
 larger one a smoothed round trip is still below twice the least one."""
 MIDDLE_BPS: Final = 10e6
 """Bytes a second at which the target is half a least round trip."""
@@ -49,10 +42,10 @@ RESPONSE: Final = 3
 """Intervals, or round trips where they are longer, within which a queue is corrected. What is seen is up
 to two of them old, which a quicker response would answer with oscillation."""
 DEEPEST_CUT: Final = 0.4
-"""Of the rate, in one interval."""
+"""Share of the rate, in one interval."""
 STEEPEST_GROWTH: Final = 0.25
 GENTLE_GROWTH: Final = 0.01
-"""Of the rate, in one interval, as long as the queue is below its target at all."""
+"""Share of the rate, in one interval, as long as the queue is below its target at all."""
 PATIENCE: Final = 5
 """Intervals, or round trips, without a queue after which the growth accelerates."""
 BINDING: Final = 0.85
@@ -60,7 +53,7 @@ BINDING: Final = 0.85
 HEADROOM: Final = 1.5
 """The pace stays within so many times of what arrives, to be a bound at once when it is needed."""
 SLOW_SHARE: Final = 0.25
-"""Of the rate, for the slowdown after the start, when others may hold a queue that is taken for the
+"""Share of the rate, for the slowdown after the start, when others may hold a queue that is taken for the
 path; and half of the rate for the later ones, which need only empty our own."""
 DRAIN_SHARE: Final = 0.5
 CONTESTED: Final = 0.65
@@ -71,11 +64,11 @@ ALONE_GETS: Final = 1.15
 YIELDED: Final = 0.8
 """Share of that rate which must have been sent before: otherwise it is the path that carries less."""
 STAYS: Final = 0.7
-"""Of the queue; one that shrinks more is draining already."""
+"""Share of the queue; one that shrinks more is draining already."""
 BEST_LASTS: Final = 20.0
 """Seconds in which the best rate is forgotten."""
 REGAINED: Final = 0.4
-"""Of the best rate: beside one other flow half of it is a fair share, and what is seen is a round trip, in
+"""Share of the best rate: beside one other flow half of it is a fair share, and what is seen is a round trip, in
 which the window doubles, behind."""
 LONGEST_REGAIN: Final = 2.0
 """Seconds."""
@@ -83,7 +76,7 @@ FIRST_PROBE: Final = 4.0
 LAST_PROBE: Final = 15.0
 """Seconds between two looks whether others still fill the queue."""
 PROBE_SHARE: Final = 0.6
-"""Of the rate, and intervals or round trips that it lasts."""
+"""Share of the rate, and intervals or round trips that it lasts."""
 PROBE_STEPS: Final = 4
 LONGEST_PROBE: Final = 1.0
 """Seconds."""
@@ -97,12 +90,73 @@ CALM: Final = 1.0
 SHORTEST: Final = 0.001
 """Seconds of an interval that says anything."""
 WEIGHT: Final = 0.4
-"""Of the newest interval in the rate that arrives."""
+"""Weight of the newest interval in the rate that arrives."""
 LONGEST_START: Final = 3.0
-"""Seconds to find the rate. Whoever began among others may never have seen the path without a queue."""
+"""Seconds to find the rate. A link that began among others may never have seen the path without a queue."""
 LEAST_PACE: Final = 16 * 1024
 """Bytes a second. Below it no acknowledgements come that would tell that the queue is gone."""
 HISTORY: Final = 32
+
+WINDOW: Final = 10.0
+"""Seconds the least round trip is believed; a path changes about as often."""
+BELIEVED: Final = 2 * WINDOW
+CONTESTED_BELIEVED: Final = 6 * WINDOW
+NEAR: Final = 1.3
+"""As long the kernel's least round trip is believed although no smoothed one came so near to it: others
+may keep the queue from draining for a while, but the path may also be a longer one now."""
+SAME: Final = 1.05
+"""A round trip within this of the least one shows that it is still the path's."""
+LONGEST_DRAIN: Final = 0.5
+"""Seconds."""
+MOST_NOISE: Final = 0.003
+"""Seconds that round trips may be longer than the kernel's least one without a queue: packets leave in
+bursts and hosts are busy, which on a short path is more than the path. A pace that yielded to that would
+never come back. A queue of less than 5 ms harms nobody (CoDel, RFC 8289, 4.4)."""
+
+
+class LeastRtt:
+    """The least round trip of the path.
+
+    It is the least smoothed one of a window, in which the slowdowns show what is without a queue, but at
+    most a little more than the kernel's own. That is exact, and is believed as long as smoothed round trips
+    come close to it at least within some windows; after that the path is another one.
+    """
+
+    def __init__(self) -> None:
+        self._smoothed: deque[tuple[float, float]] = deque()
+        """Times and round trips, both rising: only what can still become the least one."""
+        self._kernel = 0.0
+        self._near_at = 0.0
+        """When a round trip near the kernel's was seen last."""
+        self.seen_at = 0.0
+        """When a round trip as short as the least one was seen last."""
+
+    @property
+    def value(self) -> float:
+        smoothed = self._smoothed[0][1] if self._smoothed else 0.0
+        return min(self._kernel + MOST_NOISE, smoothed) if self._kernel else smoothed
+
+    def take(self, now: float, smoothed: float, kernel: float, believed: float) -> None:
+        """*kernel* is 0 where the kernel knows none."""
+        while self._smoothed and self._smoothed[-1][1] >= smoothed:
+            self._smoothed.pop()
+        self._smoothed.append((now, smoothed))
+        # The margin is for the slowdown that is due when the window ends.
+        while self._smoothed[0][0] < now - WINDOW - 2 * LONGEST_DRAIN:
+            self._smoothed.popleft()
+        if kernel <= 0 or smoothed <= kernel * NEAR:
+            self._near_at = now
+        self._kernel = kernel if now - self._near_at <= believed else 0.0
+        if smoothed <= self.value * SAME:
+            self.seen_at = now
+
+    def touch(self, now: float) -> None:
+        """The least round trip was measured anew."""
+        self.seen_at = now
+
+    def forget(self) -> None:
+        self._smoothed.clear()
+        self._kernel = 0.0
 
 
 class State(enum.StrEnum):
@@ -158,7 +212,7 @@ class QueueController:
     """Give it each interval with :meth:`observe`; it answers with what to do.
 
     Args:
-      fairness: Of ``dwcp.acp.fairness``: what it is beside flows that fill the queue. ``transfer``: one
+      fairness: ``dwcp.acp.fairness``: how the link behaves beside flows that fill the queue. ``transfer``: one
         flow. ``flow``: as many as it has streams. ``greedy``: it never yields to delay.
     """
 
@@ -170,9 +224,9 @@ class QueueController:
         self.target = 0.0
         """Seconds of queueing delay."""
         self._now = 0.0
-        self._least = Least()
+        self._least = LeastRtt()
         self._shrinks = False
-        """The queue did, in the last interval."""
+        """The queue shrank in the last interval."""
         self._step = 0.0
         """Seconds in which what was changed can be seen."""
         self._newest = 0.0
@@ -183,7 +237,7 @@ class QueueController:
         """The rate that the pace is made from."""
         self._pace = 0.0
         self._paces: deque[tuple[float, float]] = deque(maxlen=64)
-        """Since when, of late."""
+        """The recent paces, each with the time it began."""
         self._over = 0
         """Intervals in succession with more queue than the target."""
         self._empty_for = 0.0
@@ -192,7 +246,7 @@ class QueueController:
         self._free_for = 0.0
         """Seconds that something other than the pace or the path's rate held the link."""
         self._until = 0.0
-        """Of a state that ends by itself."""
+        """The end of a state that ends by itself."""
         self._episode: _Episode | None = None
         self._probe_every = FIRST_PROBE
         self._probe_at = 0.0
