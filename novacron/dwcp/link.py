@@ -272,7 +272,7 @@ class Link(Protocol):
         ...
 
     @property
-    def mover(self) -> str:
+    def transport(self) -> str:
         """``tcp``, ``rdma`` or ``tls``."""
         ...
 

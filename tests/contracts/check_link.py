@@ -119,7 +119,7 @@ async def the_statistics_say_what_was_moved(pair: Pair, directory: Path) -> None
     assert far.counters.wire_received_bytes >= len(data)
     assert near.counters.streams == len(near.streams) >= 1
     assert sum(stream.sent_bytes for stream in near.streams) >= len(data)
-    assert {stream.mover for stream in near.streams} == {pair.near.mover}
+    assert {stream.mover for stream in near.streams} == {pair.near.transport}
     assert pair.near.protocol in (1, 3)
     assert pair.near.max_chunk_bytes >= CHUNK
 

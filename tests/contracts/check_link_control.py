@@ -113,7 +113,7 @@ async def each_object_keeps_its_limit(pair: Pair, directory: Path) -> None:
     await until(lambda: fast.progress().moved_bytes >= 36 * CHUNK)
     assert 0 < slow.progress().moved_bytes <= most(SLOW, begun)
     assert fast.progress().moved_bytes <= most(6 * SLOW, begun)
-    if pair.near.mover == "tcp":  # the engine: a limit that keeps changing forgives no debt
+    if pair.near.transport == "tcp":  # the engine: a limit that keeps changing forgives no debt
         for step in range(30):
             slow.limit(SLOW - step)
             await trio.sleep(0.002)

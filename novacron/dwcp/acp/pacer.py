@@ -42,7 +42,7 @@ NOTHING: Final = Verdict(0, 0, loss_based=False, regain=False, binding=False)
 class PacedLink(Protocol):
     """The part that the pacer uses of :class:`~novacron.dwcp.amst.links.native.NativeLink`."""
 
-    mover: str
+    transport: str
 
     @property
     def sends(self) -> bool: ...
@@ -93,7 +93,7 @@ class Pacer:
 
     def observe(self) -> float:
         now = trio.current_time()
-        if self.off or self._link.mover != "tcp":
+        if self.off or self._link.transport != "tcp":
             self._apply(NOTHING, ())
             return IDLE_INTERVAL
         if not self._link.sends:
@@ -112,7 +112,7 @@ class Pacer:
 
     def statistics(self) -> dict[str, Any]:
         controller = self._controller
-        off = self.off or ("" if self._link.mover == "tcp" else "RDMA has no queue to pace for")
+        off = self.off or ("" if self._link.transport == "tcp" else "RDMA has no queue to pace for")
         return {
             "state": str(State.OFF) if off else str(controller.state),
             "why": off or (controller.history[-1].why if controller.history else self.why_not),

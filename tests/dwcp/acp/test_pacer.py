@@ -20,7 +20,7 @@ class Link:
     """Carries what it may, and says what the kernel would."""
 
     def __init__(self, streams: int = 4) -> None:
-        self.mover = "tcp"
+        self.transport = "tcp"
         self.sends = True
         self.rtt_us = LEAST_US
         self.rate = RATE
@@ -147,7 +147,7 @@ async def test_it_says_why_it_does_not_pace(
     why: str,
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    link.mover = mover
+    link.transport = mover
     pacer = Pacer(link, settings, off=off)
     link.rtt_us = 10 * LEAST_US
     await passes(pacer, 3.0)

@@ -36,7 +36,7 @@ class Faults:
 
 
 class MemoryLink(V1Link):
-    mover = "memory"
+    transport = "memory"
     other: MemoryLink
 
     def __init__(self, wire: MemoryWire, stream: trio.abc.Stream, peer: str) -> None:

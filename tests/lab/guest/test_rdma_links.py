@@ -64,7 +64,7 @@ async def links(near: rdma.Device, far: rdma.Device, *, encrypt: bool) -> AsyncI
         # The acceptor first: what is said before somebody listens waits in its slots.
         for end, channel in zip(reversed(ends), reversed(connected(near, far)), strict=True):
             end.add_rdma(channel, 1)
-            end.mover = "rdma"
+            end.transport = "rdma"
 
         async def lose() -> None:
             for end in ends:

@@ -230,7 +230,7 @@ class NativeLink:
         self.link_id = bytes(options.id)
         self.encrypted = bool(options.encrypt)
         self.max_chunk_bytes: int = options.max_chunk
-        self.mover = "tcp"
+        self.transport = "tcp"
         self._c = native()
         self._engine = engine
         self._events = engine._events

@@ -226,7 +226,9 @@ class Links:
                 "protocol": entry.agreement.version,
                 "encrypted": entry.agreement.version == negotiation.V1
                 or entry.agreement.encryption,
-                "mover": entry.supervisor.link.mover if entry.supervisor.link is not None else None,
+                "mover": entry.supervisor.link.transport
+                if entry.supervisor.link is not None
+                else None,
                 "chunk_bytes": entry.agreement.chunk_bytes,
                 "send_window_bytes": entry.agreement.send_window,
                 "why": entry.agreement.why,

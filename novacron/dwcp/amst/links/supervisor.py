@@ -195,7 +195,7 @@ class NativeSupervisor:
         self._wake = trio.Event()
         self._counted = LinkCounters()
         self._unsent = 0
-        self._shown = link.mover, 0
+        self._shown = link.transport, 0
 
     @property
     def over(self) -> bool:
@@ -324,7 +324,7 @@ class NativeSupervisor:
         """TCP carries, for the rest of the link's life."""
         self._rdma_stream = None
         self.rdma_why = why
-        self.link.mover = "tcp"
+        self.link.transport = "tcp"
         if self.link.over:
             return
         logger.warning(
@@ -340,7 +340,7 @@ class NativeSupervisor:
             rdma = event.stream_id == self._rdma_stream
             if event.kind == "up":
                 if rdma:
-                    self.link.mover, self.rdma_why = "rdma", ""
+                    self.link.transport, self.rdma_why = "rdma", ""
                 self._open[event.stream_id] = trio.current_time()
             else:
                 since = self._open.pop(event.stream_id, None)
@@ -364,12 +364,12 @@ class NativeSupervisor:
             self._wake.set()
 
     def _show_streams(self) -> None:
-        mover, count = self._shown
+        transport, count = self._shown
         if count:
-            STREAMS.add(-count, mover)
-        self._shown = mover, count = self.link.mover, len(self._open)
+            STREAMS.add(-count, transport)
+        self._shown = transport, count = self.link.transport, len(self._open)
         if count:
-            STREAMS.add(count, mover)
+            STREAMS.add(count, transport)
 
     def _fail(self, why: str) -> None:
         """Dial no more for a while. Those that fail together are one failure."""
@@ -397,7 +397,7 @@ class NativeSupervisor:
 
     def _wanted(self) -> int:
         """The number of streams to have; an RDMA channel needs no others."""
-        return 1 if self.link.mover == "rdma" else self._controller.target
+        return 1 if self.link.transport == "rdma" else self._controller.target
 
     async def _dial(self) -> None:
         """One connection, handed to the engine; a failure is noted and tried again after a pause."""
@@ -464,7 +464,7 @@ class NativeSupervisor:
             await trio.sleep(pause)
             self._leave_dctcp(streams)
             after, now = self.link.counters(), trio.current_time()
-            if self._initiator and self._open and self.link.mover == "tcp":
+            if self._initiator and self._open and self.link.transport == "tcp":
                 target = self._controller.observe(
                     self._sample(before, after, now - at, self.link.streams())
                 )

@@ -406,7 +406,7 @@ class Transfer(ABC):
 
     def use_link(self, link: Link) -> None:
         self.link = link
-        self._mover, self._protocol, self._encrypted = link.mover, link.protocol, link.encrypted
+        self._mover, self._protocol, self._encrypted = link.transport, link.protocol, link.encrypted
         self._wire = WireShare(link)
         self._rate.forget()
         self._wire_rate.forget()

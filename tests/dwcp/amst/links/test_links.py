@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -196,7 +195,7 @@ async def test_a_node_with_version_1_only_is_spoken_to_in_that(
     a, b = (new, old) if asking == "new" else (old, new)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
-        assert (link.protocol, link.mover, link.encrypted) == (1, "tls", True)
+        assert (link.protocol, link.transport, link.encrypted) == (1, "tls", True)
         # The acceptor's end is ready when the connection is, and waited for until then.
         other = await b.links.link_to(a.id)
         await move(link, other, 1_000_000)
@@ -399,10 +398,7 @@ async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
         session = await a.links.session_with(b.id)
-        restarted = replace(session.peer, boot_id="a later one")
-        real = type(session).peer.fget
-        peer = property(lambda each: restarted if each is session else real(each))
-        monkeypatch.setattr(type(session), "peer", peer)
+        object.__setattr__(session.peer, "boot_id", "a later one")
         reason = await link.wait_ended()
         assert "started again" in reason.why
         await until(lambda: not len(a.links))

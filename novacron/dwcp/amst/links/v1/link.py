@@ -61,7 +61,7 @@ class V1Link:
     """
 
     protocol: int = 1
-    mover: str = "tls"
+    transport: str = "tls"
     codecs: tuple[str, ...] = ("raw",)
     encrypted: bool = True
 
@@ -173,7 +173,7 @@ class V1Link:
         stream = StreamStatistics(
             id=0,
             state="open",
-            mover=self.mover,
+            mover=self.transport,
             sent_bytes=counters.sent_bytes,
             received_bytes=counters.received_bytes,
             wire_sent_bytes=counters.wire_sent_bytes,
