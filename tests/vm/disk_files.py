@@ -11,8 +11,9 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.description import Image
-from novacron.vm.images import take_in
-from novacron.vm.pools import Pools
+from novacron.vm.storage.images import accept
+from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.pools import Pools
 
 CONTENT = bytes(range(256)) * 4096
 
@@ -85,5 +86,8 @@ async def chunks(path: Path, size: int = 100_000) -> AsyncIterator[bytes]:
             yield data
 
 
-async def imported(pools: Pools, path: Path, pool: str = "local", **options: object) -> Image:
-    return await take_in(pools, pools.get(pool), chunks(path), file_name=path.name, **options)  # type: ignore[arg-type]
+async def imported(
+    pools: Pools, path: Path, pool: str = "local", size: int = 0, **options: object
+) -> Image:
+    received = await receive(pools, pools.get(pool), chunks(path), path.name, size=size)
+    return await accept(pools, received, **options)  # type: ignore[arg-type]

@@ -1,0 +1,82 @@
+"""How fast work goes on, and when it will be done. Pure."""
+
+from __future__ import annotations
+
+from novacron.record import Record
+
+SETTLED = 0.5
+"""Seconds that say something of those to come."""
+WINDOW = 10.0
+"""Seconds that count: links and disks change."""
+
+
+HOPELESS = 0.9
+"""Part of a round that has to be sent again, from which on nobody can tell the end."""
+
+
+class Progress(Record):
+    """How far a task is."""
+
+    done: int = 0
+    total: int = 0
+    unit: str = ""
+    text: str = ""
+    per_second: float = 0.0
+    """Units; 0: nobody can tell."""
+    seconds_left: float | None = None
+
+
+class Speed(Record):
+    per_second: float = 0.0
+    """0: nobody can tell."""
+    seconds_left: float | None = None
+
+
+UNKNOWN = Speed()
+
+
+class Pace:
+    """The speed of work towards a total, estimated from its steps."""
+
+    def __init__(self) -> None:
+        self._what: tuple[str, int] = ("", 0)
+        self._seen: list[tuple[float, int]] = []
+
+    def look(self, now: float, text: str, done: int, total: int) -> Speed:
+        """*text* and *total* say whether it is still the same work."""
+        if not total:
+            return UNKNOWN
+        if (text, total) != self._what or done < self._seen[-1][1]:
+            self._what = (text, total)
+            self._seen = []
+        if not self._seen or now - self._seen[-1][0] >= SETTLED / 5:
+            self._seen.append((now, done))
+        while len(self._seen) > 2 and now - self._seen[1][0] > WINDOW:
+            del self._seen[0]
+        began, before = self._seen[0]
+        if now - began < SETTLED or done <= before:
+            return UNKNOWN
+        speed = (done - before) / (now - began)
+        return Speed(speed, (total - done) / speed)
+
+
+class RoundsPace:
+    """The speed of sending memory that the guest keeps writing to: each round sends what the one before
+    left."""
+
+    def __init__(self) -> None:
+        self._round = 0
+        self._begin = 0
+        self._again = 0.0
+        """Part of a round that the next one has to send again."""
+
+    def look(self, number: int, remaining: int, per_second: float) -> Speed:
+        if number > self._round:
+            if self._round and self._begin:
+                self._again = remaining / self._begin
+            self._round, self._begin = number, remaining
+        if not per_second:
+            return UNKNOWN
+        if self._again >= HOPELESS:
+            return Speed(per_second)
+        return Speed(per_second, remaining / per_second / (1 - self._again))
