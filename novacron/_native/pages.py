@@ -1,51 +1,53 @@
 """A guest's memory between two QEMUs; see ``native/include/nc_pages.h``. Both calls block for as long as
-it takes, without the interpreter's lock, and end when their sockets are shut down."""
+it takes, without the interpreter's lock, and end when their sockets are shut down.
+
+The link behind the *wire* socket encrypts the pages: ``native/src/nc_amst_encryption.c``.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
 
-from novacron._native.ffi import native
+from novacron._native.ffi import native, record_of
 from novacron.record import Record
 
 
 class PageCounts(Record):
-    """What became of QEMU's stream."""
+    """Counters of one end of a migration."""
 
     stream_bytes: int
-    """Of it."""
+    """Bytes of QEMU's stream."""
     wire_bytes: int
-    """That were sent for it."""
+    """Bytes that were sent for them."""
     zero_pages: int
-    """Of which nothing was sent."""
+    """Pages of zeros, which are not sent."""
     whole_pages: int
     changed_pages: int
     """Sent as the difference from their last version."""
     equal_pages: int
-    """That QEMU sent again, and were the same."""
+    """Pages that QEMU sent again unchanged."""
     passed_bytes: int
-    """That were none of the memory's, or not understood."""
+    """Bytes that were passed through: no pages, or not understood."""
     resent_bytes: int
-    """Of pages that were sent before, without a codec."""
+    """Bytes for pages that were sent before, not yet compressed."""
     made_batches: int
-    """Of what is sent."""
     written_batches: int
-    """Of these, what the wire has taken."""
+    """Batches that the wire has taken."""
     found_pages: int
-    """That the other side has in an image."""
+    """Pages that the other side has in an image."""
     resent_pages: int
-    """That were sent before."""
+    """Pages that were sent before."""
     resent_wire_bytes: int
-    """That were sent for these."""
+    """Bytes on the wire for those pages."""
 
 
 MOST_IMAGES = 8
-"""That pages of one guest are looked for in."""
+"""Disk images in which one guest's pages are looked for."""
 
 
 class Pages:
-    """One end of a guest's way. Its counts can be read meanwhile.
+    """One end of a guest's memory stream. Its counts can be read meanwhile.
 
     Args:
       images: descriptors of what both sides have, in one order: at the sender files of :func:`index`, at
@@ -72,8 +74,7 @@ class Pages:
         self._images.read_pages = pages
 
     def counts(self) -> PageCounts:
-        found = self._counts
-        return PageCounts(*(int(getattr(found, name)) for name in PageCounts._fields))
+        return record_of(PageCounts, self._counts)
 
     def send(self, source: int, wire: int, budget: int, limit: int) -> None:
         """From the socket *source*, where QEMU writes, to the socket *wire*. *budget*: most bytes of pages
@@ -83,12 +84,16 @@ class Pages:
           NativeClosedError: the other side went away.
           NativeProtocolError: QEMU's stream contradicts itself.
         """
-        error = self._native.new_error()
         terms = self._native.ffi.new("struct nc_pages_terms *", {"budget": budget, "limit": limit})
-        code = self._native.lib.nc_pages_send(
-            source, wire, terms, self._images, self._counts, error
+        self._native.call(
+            "cannot send the memory of a guest",
+            self._native.lib.nc_pages_send,
+            source,
+            wire,
+            terms,
+            self._images,
+            self._counts,
         )
-        self._native.check(code, error, "cannot send the memory of a guest")
 
     def receive(self, wire: int, target: int, memory: Any) -> None:
         """From the socket *wire* into *memory*, all of the guest's, and to the socket *target*, where the
@@ -98,12 +103,17 @@ class Pages:
           NativeClosedError: the other side went away.
           NativeProtocolError, NativeIntegrityError: what came is no guest's memory.
         """
-        error = self._native.new_error()
         with self._native.ffi.from_buffer(memory) as place:
-            code = self._native.lib.nc_pages_receive(
-                wire, target, place, len(place), self._images, self._counts, error
+            self._native.call(
+                "cannot receive the memory of a guest",
+                self._native.lib.nc_pages_receive,
+                wire,
+                target,
+                place,
+                len(place),
+                self._images,
+                self._counts,
             )
-        self._native.check(code, error, "cannot receive the memory of a guest")
 
 
 def index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
@@ -114,7 +124,12 @@ def index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
       NativeError: the image cannot be read, or the file not written.
     """
     library = native()
-    error = library.new_error()
     numbers = library.ffi.new("uint64_t[]", [number for one in ranges for number in one])
-    code = library.lib.nc_pages_index(server, numbers, len(ranges), file, error)
-    library.check(code, error, "cannot make an index of an image")
+    library.call(
+        "cannot make an index of an image",
+        library.lib.nc_pages_index,
+        server,
+        numbers,
+        len(ranges),
+        file,
+    )

@@ -1,7 +1,8 @@
-"""What goes wrong while something is moved."""
+"""The errors of links and transfers."""
 
 from __future__ import annotations
 
+import errno
 import logging
 from typing import ClassVar
 
@@ -11,7 +12,6 @@ from novacron.errors import (
     DwcpError,
     InvalidError,
     LimitError,
-    NetworkError,
     NotFoundError,
     NovaCronError,
     RemoteProtocolError,
@@ -188,19 +188,23 @@ class DeadlineError(DwcpError, LimitError):
     code: ClassVar[str] = "dwcp.deadline"
 
 
-def no_link(peer: str, exc: NetworkError) -> DwcpError:
-    """What became of an ask for a link that ended in *exc*."""
-    status = getattr(exc, "status", None)
-    if status == 1:  # STATUS_UNKNOWN_METHOD
-        return LinkRefusedError(
-            f"node {peer} does not move data",
-            why="its DWCP component does not run",
-            remedy="see `novacron components` there",
-        )
-    if status is not None:
-        return LinkRefusedError(f"node {peer} does not want a link", why=exc.why)
-    return PeerUnreachableError(f"no link with node {peer}", why=str(exc))
+SOURCE_SHRANK = "it is shorter than it was when the transfer began"
+REFUSALS = {
+    "NOT_FOUND": "it does not expect this object",
+    "DENIED": "it is not allowed to",
+    "PROTOCOL": "the pieces do not fit the object that it expects",
+    "CLOSED": "it gave the object up",
+    "MEMORY": "it is out of memory",
+    "LIMIT": "it is at a limit",
+    "INTEGRITY": "the pieces did not arrive as they were sent",
+}
+"""Why a receiver refuses an object, by the name of the error number on the wire."""
 
 
-def started_again() -> LinkLostError:
-    return LinkLostError("the link was lost", why="the other node was started again")
+def unreadable(why: str) -> SourceReadError:
+    return SourceReadError("the source cannot be read", why=why)
+
+
+def unwritable(why: str, os_errno: int | None) -> TargetWriteError:
+    remedy = "free space on its file system" if os_errno in (errno.ENOSPC, errno.EDQUOT) else ""
+    return TargetWriteError("the target cannot be written", why=why, remedy=remedy)

@@ -11,7 +11,7 @@ from novacron.dwcp.link import Coding
 
 MIN_LEVEL: Final = -7
 MAX_LEVEL: Final = 19
-"""Of zstd. Past it a window is larger than any chunk."""
+"""Levels of zstd. Past the highest, a window is larger than any chunk."""
 _CHOICE: Final = re.compile(r"|auto|off|lz4|zstd(:-?[0-9]{1,2})?")
 _POLICIES: Final = {"auto": "adaptive", "off": "off"}
 
@@ -33,8 +33,7 @@ def default(settings: HdeSettings) -> Coding:
 
 
 def chosen(text: str, node: Coding) -> Coding:
-    """*text*, which was checked, where *node* is what the configuration says: of that, what *text*
-    says nothing about."""
+    """The coding for *text*, which was checked; *node*, the configured one, fills in the rest."""
     if not text:
         return node
     codec, _, level = text.partition(":")

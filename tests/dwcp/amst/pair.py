@@ -14,12 +14,12 @@ import trio
 
 from novacron.api.operations.answers.transfers import Transfer as View
 from novacron.config.schema import AmstSettings, DwcpSettings, HdeSettings
-from novacron.dwcp.amst.links.memory import Faults, MemoryLink, MemoryWire
 from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.retry import RetryPolicy
+from tests.dwcp.amst.memory import Faults, MemoryLink, MemoryWire
 from tests.network.authority import Certificates
 from tests.network.conftest import Node, until
 

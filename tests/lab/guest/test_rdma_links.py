@@ -9,7 +9,7 @@ import resource
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +19,7 @@ import trio
 from novacron._native import rdma
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links.native import NativeEngine
-from novacron.dwcp.amst.links.supervision import SETTING_UP
+from novacron.dwcp.amst.links.supervisor import SETTING_UP
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
 from tests.contracts import check_link_control, check_link_objects
@@ -64,7 +64,7 @@ async def links(near: rdma.Device, far: rdma.Device, *, encrypt: bool) -> AsyncI
         # The acceptor first: what is said before somebody listens waits in its slots.
         for end, channel in zip(reversed(ends), reversed(connected(near, far)), strict=True):
             end.add_rdma(channel, 1)
-            end.mover = "rdma"
+            end.transport = "rdma"
 
         async def lose() -> None:
             for end in ends:
@@ -90,7 +90,7 @@ REST = [case for case in CASES if case not in OBJECTS and case not in CONTROL]
 async def test_links_over_rdma_alone_keep_the_contract(
     rxe_pair: RxePair, tmp_path: Path, cases: list[Case]
 ) -> None:
-    with rdma.open_device("rxe0") as near, rdma.open_device("rxe1") as far:
+    with closing(rdma.open_device("rxe0")) as near, closing(rdma.open_device("rxe1")) as far:
         for number, case in enumerate(cases):
             directory = tmp_path / case.__name__
             directory.mkdir()
@@ -141,7 +141,7 @@ async def connect(a: Side, b: Side, *, usable: tuple[Side, ...]) -> tuple[Any, A
         await until(lambda side=side: side.rdma.usable, PATIENCE)
     near = await a.links.link_to(b.node.address)
     await until(lambda: len(b.links), PATIENCE)
-    return near, b.keeper().link
+    return near, b.supervisor().link
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:

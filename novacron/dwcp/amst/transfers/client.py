@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
+from novacron.address import is_loopback
 from novacron.dwcp import errors
 from novacron.dwcp.amst.links.address_book import data_host
-from novacron.dwcp.amst.links.congestion import is_same_host
 from novacron.dwcp.amst.transfers.bodies import Bodies
 from novacron.dwcp.amst.transfers.messages import REQUESTS, Trouble
 from novacron.dwcp.errors import PeerUnreachableError, TransferRefusedError
@@ -90,7 +90,7 @@ class Client:
 
     def on_this_host(self) -> bool:
         session = self._network.session(self._peer)
-        return session is not None and is_same_host(data_host(session))
+        return session is not None and is_loopback(data_host(session))
 
 
 async def resolve_node(network: Network, node: str) -> str:

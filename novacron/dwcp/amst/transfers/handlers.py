@@ -88,7 +88,7 @@ class Handlers:
         return None
 
     def _link(self, peer: str, id: bytes) -> Link:
-        link: Link | None = self._context.links.find(id)
+        link = self._context.links.find(id)
         if link is None or link.peer != peer:
             raise LinkLostError(
                 "the transfer cannot begin", why="its link has ended at the receiver"

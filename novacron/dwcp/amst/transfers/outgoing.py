@@ -129,8 +129,7 @@ class Outgoing(Transfer):
 
     async def _link(self) -> Link:
         try:
-            link: Link = await self.context.links.link_to(self.peer)
-            return link
+            return await self.context.links.link_to(self.peer)
         except NetworkError as exc:
             # Retry even if the peer is unknown: after a restart of this node, the peer may dial first.
             raise PeerUnreachableError(

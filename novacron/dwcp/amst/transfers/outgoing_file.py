@@ -29,9 +29,10 @@ from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, SCHEME, Block, Range, Tall
 from novacron.dwcp.hde.blocks.cutting import BATCH_BLOCKS, Checksums, blocks_of
 from novacron.dwcp.hde.choice import chosen
 from novacron.dwcp.link import Base, Have, Link, Source, chunk_count
-from novacron.dwcp.rates import Bucket, shares
+from novacron.dwcp.rates import shares
 from novacron.dwcp.tree import compute_root
 from novacron.errors import NovaCronError
+from novacron.rates import Bucket
 from novacron.record import Record
 
 SMALL_BYTES: Final = 1 << 20

@@ -166,7 +166,7 @@ class Transfer(ABC):
     def use_link(self, link: Link) -> None:
         self.link = link
         self._last_link = {
-            "mover": link.mover,
+            "mover": link.transport,
             "protocol": link.protocol,
             "encrypted": link.encrypted,
         }

@@ -1,0 +1,150 @@
+"""The state that objects and byte streams of protocol v1 share: progress, limit, outcome."""
+
+from __future__ import annotations
+
+import os
+from array import array
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import trio
+
+from novacron.dwcp.amst.links.wire import ErrorNumber
+from novacron.dwcp.errors import (
+    REFUSALS,
+    LinkLostError,
+    ObjectRefusedError,
+)
+from novacron.dwcp.hde.report import NOTHING, CodingReport
+from novacron.dwcp.link import Progress
+from novacron.errors import DwcpError
+from novacron.rates import Bucket
+
+if TYPE_CHECKING:
+    from novacron.dwcp.amst.links.v1.link import V1Link
+
+Key: TypeAlias = tuple[int, int]
+"""Number and generation."""
+
+SMALL_CREDIT: Final = 64
+"""What a frame without content takes of the window."""
+
+
+class V1Moving:
+    """A :class:`~novacron.dwcp.link.Moving`."""
+
+    def __init__(self, link: V1Link, key: Key, chunks: int, priority: int, limit_bps: int) -> None:
+        self.key = key
+        self.priority = priority
+        self.paused = False
+        self.aborted = False
+        self.bucket = Bucket(limit_bps, trio.current_time())
+        self.error: DwcpError | None = None
+        self._link = link
+        self._finished = trio.Event()
+        self._users = 0
+        self._quiet = trio.lowlevel.ParkingLot()
+        self._chunks = chunks
+        self._done_bytes = 0
+        self._moved_bytes = 0
+        self._zero_bytes = 0
+        self._done_chunks = 0
+
+    # The seam ------------------------------------------------------------------------------
+
+    async def wait(self) -> None:
+        await self._finished.wait()
+        if self.error is not None:
+            # A new one each time: several tasks may wait, and each adds its traceback.
+            raise type(self.error)(
+                self.error.what, why=self.error.why, remedy=self.error.remedy, key=self.error.key
+            )
+
+    def progress(self) -> Progress:
+        return Progress(
+            self._done_bytes,
+            self._moved_bytes,
+            self._zero_bytes,
+            0,
+            self._done_chunks,
+            self._chunks,
+        )
+
+    def coding(self) -> CodingReport:
+        return NOTHING
+
+    def pause(self, paused: bool) -> None:
+        self.paused = paused
+        self._link.outbound.kick()
+
+    def limit(self, bytes_per_second: int) -> None:
+        if bytes_per_second != self.bucket.rate:
+            # A new one: the debt for a chunk at a low limit must not outlast that limit.
+            self.bucket = Bucket(bytes_per_second, trio.current_time())
+        self._link.outbound.kick()
+
+    def prioritise(self, priority: int) -> None:
+        self.priority = priority
+        self._link.outbound.sort()
+
+    def bitmap(self) -> bytes:
+        return b""
+
+    def leaves(self, first: int, count: int) -> array[int]:
+        return array("I")
+
+    async def aclose(self) -> None:
+        self.abort()
+        with trio.CancelScope(shield=True):
+            while self._users:
+                await self._quiet.park()
+        await trio.lowlevel.cancel_shielded_checkpoint()
+
+    # For the link --------------------------------------------------------------------------
+
+    @property
+    def finished(self) -> bool:
+        return self._finished.is_set()
+
+    def finish(self, error: DwcpError | None = None) -> None:
+        """End with *error*, or with success. Later calls change nothing."""
+        if not self._finished.is_set():
+            self.error = error
+            self._finished.set()
+
+    def abort(self) -> None:
+        """Nothing more is begun for it."""
+        if not self.aborted:
+            self.aborted = True
+            self._link.drop(self)
+            self.finish(LinkLostError("it was not finished", why="it was given up here"))
+
+    def ready(self) -> bool:
+        """Whether it has something to send now."""
+        return False
+
+    def refused(self, number: int, os_errno: int) -> None:
+        """The other node refused the object."""
+        why = os.strerror(os_errno) if os_errno else REFUSALS.get(ErrorNumber(number).name, "")
+        self.finish(
+            ObjectRefusedError(
+                "the other node could not take the object",
+                why=why or "its system refused",
+                remedy="see its log",
+            )
+        )
+
+    @contextmanager
+    def used(self) -> Iterator[None]:
+        """While something touches its descriptor or memory."""
+        self._users += 1
+        try:
+            yield
+        finally:
+            self._release()
+
+    def _release(self) -> None:
+        self._users -= 1
+        if not self._users:
+            self._quiet.unpark_all()

@@ -1,0 +1,289 @@
+"""Protocol v1: a link over one TLS stream, in Python alone.
+
+A node without the C extension or libcrypto speaks it, and so do the peers of such a node. The
+frames are those of v3 (``wire.py``) with stream 0, epoch 0, the seed 0, and sequences from 1 in both
+directions; TLS seals them, and each content has its checksum, which holds before anything is
+written. There is one stream: when it is lost, so is the link, and transfers go on over another one
+from what the receiver has.
+
+The loop never waits for a disk: reading, checking and writing of chunks is done in worker threads,
+one chunk ahead of the stream when sending. Every wait for the peer ends: when it takes nothing,
+stops in the middle of a frame, or acknowledges nothing of what is under way. Silence while nothing
+is under way is none of these; whether the peer is alive then is for the control session to say.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable, Container
+from typing import ClassVar, Final, TypeVar
+
+import trio
+
+from novacron.dwcp.amst.links.v1.base import Key, V1Moving
+from novacron.dwcp.amst.links.v1.inbound import Inbound
+from novacron.dwcp.amst.links.v1.objects import BLOCK_BYTES, ReceivingObject, SendingObject
+from novacron.dwcp.amst.links.v1.outbound import ByteStream, Outbound
+from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe, SendingPipe
+from novacron.dwcp.amst.links.wire import Frame, FrameType
+from novacron.dwcp.errors import LinkLostError
+from novacron.dwcp.link import Have, LinkCounters, LinkStatistics, Source, StreamStatistics, Target
+from novacron.errors import DwcpError, LocalProtocolError, NovaCronError
+
+T = TypeVar("T")
+
+PATIENCE: Final = 30.0
+"""Seconds that the peer may take nothing of what is sent, or stay in the middle of a frame."""
+_ACK_PATIENCE: Final = 4
+"""Times that, until an acknowledgement comes at all: the peer's disk may have to be waited for."""
+_STORING: Final = 4
+"""Chunks that are checked and written at a time."""
+_FAREWELL: Final = 1.0
+"""Seconds for the last words."""
+
+
+class LinkMisuseError(DwcpError, LocalProtocolError):
+    """What was asked for does not fit the link."""
+
+    code: ClassVar[str] = "dwcp.link_misuse"
+
+
+class V1Link:
+    """A :class:`~novacron.dwcp.link.Link` over *stream*, which is closed with it.
+
+    Args:
+      peer: Id of the node at the other end.
+      send_window: Bytes in flight that the other side takes: its *receive_window*.
+      receive_window: Bytes of payload held here at most.
+      nursery: Where the link's tasks run, until it has ended.
+      received: Bytes of the link that were read from the stream already.
+      patience: Seconds without progress after which the link is lost.
+    """
+
+    protocol: int = 1
+    transport: str = "tls"
+    codecs: tuple[str, ...] = ("raw",)
+    encrypted: bool = True
+
+    def __init__(
+        self,
+        stream: ByteStream,
+        *,
+        peer: str,
+        link_id: bytes = bytes(16),
+        max_chunk_bytes: int,
+        send_window: int,
+        receive_window: int,
+        nursery: trio.Nursery,
+        received: bytes = b"",
+        patience: float = PATIENCE,
+    ) -> None:
+        self.peer = peer
+        self.link_id = link_id
+        self.max_chunk_bytes = max_chunk_bytes
+        self._stream = stream
+        self._patience = patience
+        self._threads = trio.CapacityLimiter(_STORING + 1)
+        self.outbound = Outbound(stream, max_chunk_bytes, send_window)
+        self.inbound = Inbound(stream, self.outbound, max_chunk_bytes, receive_window, received)
+        self._nursery = nursery
+        self._scope = trio.CancelScope()
+        self._reason: DwcpError | None = None
+        self._over = trio.Event()
+        self._gone = trio.Event()
+        self._bad_frames = 0
+        nursery.start_soon(self._run)
+
+    @property
+    def busy(self) -> bool:
+        """Whether an object or byte stream is open."""
+        return bool(self.outbound.moving or self.inbound.moving)
+
+    # The seam ------------------------------------------------------------------------------
+
+    def send_object(
+        self,
+        number: int,
+        generation: int,
+        source: Source,
+        *,
+        chunk_bytes: int,
+        priority: int = 1,
+        limit_bps: int = 0,
+        have: Have | None = None,
+    ) -> SendingObject:
+        key = self._check((number, generation), self.outbound.moving, chunk_bytes)
+        moving = SendingObject(self, key, source, chunk_bytes, have, priority, limit_bps)
+        self.outbound.add(moving)
+        return moving
+
+    def receive_object(
+        self,
+        number: int,
+        generation: int,
+        target: Target,
+        *,
+        chunk_bytes: int,
+        have: Have | None = None,
+    ) -> ReceivingObject:
+        key = self._check((number, generation), self.inbound.moving, chunk_bytes)
+        moving = ReceivingObject(self, key, target, chunk_bytes, have)
+        self.inbound.moving[key] = moving
+        return moving
+
+    def send_pipe(
+        self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
+    ) -> SendingPipe:
+        self._check((number, 0), self.outbound.moving, None)
+        if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
+            raise LinkMisuseError("cannot send a byte stream", why="it has no room")
+        moving = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
+        self.outbound.add(moving)
+        self._nursery.start_soon(moving.run)
+        return moving
+
+    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
+        self._check((number, 0), self.inbound.moving, None)
+        if window_bytes <= 0:
+            raise LinkMisuseError("cannot receive a byte stream", why="it has no room")
+        moving = ReceivingPipe(self, number, fd, window_bytes)
+        self.inbound.moving[moving.key] = moving
+        self._nursery.start_soon(moving.run)
+        return moving
+
+    def limit(self, bytes_per_second: int) -> None:
+        self.outbound.limit(bytes_per_second)
+
+    def statistics(self) -> LinkStatistics:
+        out, idle = self.outbound, self.outbound.idle_seconds
+        streams = 0 if self._over.is_set() else 1
+        counters = LinkCounters(
+            sent_bytes=out.sent_bytes,
+            received_bytes=self.inbound.received_bytes,
+            wire_sent_bytes=out.wire_bytes,
+            wire_received_bytes=self.inbound.wire_bytes,
+            duplicate_bytes=self.inbound.duplicate_bytes,
+            bad_frames=self._bad_frames,
+            limited_ns=int(idle["limited"] * 1e9),
+            starved_ns=int(idle["starved"] * 1e9),
+            window_ns=int(idle["window"] * 1e9),
+            in_flight_bytes=out.in_flight_bytes,
+            streams=streams,
+        )
+        stream = StreamStatistics(
+            id=0,
+            state="open",
+            mover=self.transport,
+            sent_bytes=counters.sent_bytes,
+            received_bytes=counters.received_bytes,
+            wire_sent_bytes=counters.wire_sent_bytes,
+            wire_received_bytes=counters.wire_received_bytes,
+            in_flight_bytes=counters.in_flight_bytes,
+        )
+        return LinkStatistics(counters, [stream] * streams)
+
+    def end(self, reason: DwcpError) -> None:
+        """Give the link up; :meth:`wait_ended` tells *reason*. Still to be closed."""
+        if self._reason is None:
+            self._reason = reason
+            self._over.set()
+            self._scope.cancel()
+            for moving in self._all():
+                moving.finish(self._lost())
+
+    async def wait_ended(self) -> DwcpError:
+        await self._over.wait()
+        assert self._reason is not None
+        return self._reason
+
+    async def aclose(self) -> None:
+        self.end(LinkLostError("the link was closed here"))
+        with trio.CancelScope(shield=True):
+            await self._gone.wait()
+            for moving in self._all():
+                await moving.aclose()
+        await trio.lowlevel.cancel_shielded_checkpoint()
+
+    async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+        """Run a read or write of an object, which may wait for a disk."""
+        return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
+
+    def drop(self, moving: V1Moving) -> None:
+        """Forget an object or byte stream that was aborted."""
+        self.outbound.drop(moving)
+        self.inbound.drop(moving)
+
+    def _all(self) -> list[V1Moving]:
+        return [*self.outbound.moving.values(), *self.inbound.moving.values()]
+
+    # Running -------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        try:
+            with self._scope:
+                async with trio.open_nursery() as nursery:
+                    for task in (
+                        self.inbound.receive,
+                        self.outbound.write,
+                        self.outbound.load,
+                        self._watch,
+                    ):
+                        nursery.start_soon(self._guard, task)
+                    for _ in range(_STORING):
+                        nursery.start_soon(self._guard, self.inbound.store)
+        finally:
+            self.end(LinkLostError("the link ended", why="this node gave it up"))
+            with trio.CancelScope(shield=True):
+                await self._farewell()
+            self._gone.set()
+
+    async def _guard(self, task: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await task()
+        except DwcpError as exc:
+            self._bad_frames += not isinstance(exc, LinkLostError)
+            self.end(exc)
+        except NovaCronError as exc:  # of the stream below
+            why = f"{exc.what}: {exc.why}" if exc.why else exc.what
+            self.end(LinkLostError(f"the link to {self.peer} was lost", why=why))
+
+    async def _farewell(self) -> None:
+        with trio.move_on_after(_FAREWELL):
+            # Half a frame cannot be followed by anything.
+            if self.outbound.sending_since is None:
+                with contextlib.suppress(NovaCronError):
+                    await self.outbound.send(Frame(FrameType.BYE), b"")
+        await self._stream.aclose()
+
+    def _check(self, key: Key, taken: Container[Key], chunk_bytes: int | None) -> Key:
+        if self._reason is not None:
+            raise self._lost()
+        if not key[0] or key in taken:
+            raise LinkMisuseError("cannot begin", why=f"the number {key[0]} is taken")
+        if chunk_bytes is not None and not (
+            BLOCK_BYTES <= chunk_bytes <= self.max_chunk_bytes and chunk_bytes % BLOCK_BYTES == 0
+        ):
+            raise LinkMisuseError("cannot begin", why=f"chunks of {chunk_bytes} bytes")
+        return key
+
+    def _lost(self) -> LinkLostError:
+        return LinkLostError("the link ended", why=str(self._reason))
+
+    async def _watch(self) -> None:
+        while True:
+            await trio.sleep(self._patience / 4)
+            now, since = trio.current_time(), self.outbound.sending_since
+            if since is not None and now - since > self._patience:
+                raise self._stalled("took nothing")
+            if self.inbound.in_frame and now - self.inbound.heard_at > self._patience:
+                raise self._stalled("stopped in the middle of a frame")
+            if (
+                self.outbound.waiting
+                and now - self.outbound.progress_at > self._patience * _ACK_PATIENCE
+            ):
+                raise self._stalled("acknowledged nothing")
+
+    def _stalled(self, what: str) -> LinkLostError:
+        return LinkLostError(
+            f"the link to {self.peer} was lost", why=f"the other node {what} for too long"
+        )
