@@ -6,13 +6,14 @@ asked. The agreement lasts as long as the session.
 
 import itertools
 import logging
+import os
 from pathlib import Path
 from typing import Annotated, Any, Final
 from weakref import WeakKeyDictionary
 
 import trio
 
-from novacron.durable import make_directory, write_atomically
+from novacron.durable import make_directory
 from novacron.dwcp.amst.transfers.messages import Checked
 from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.messages import MessageCodec, is_encoded
@@ -182,4 +183,11 @@ class Bodies:
 
 def _keep(directory: Path, number: int, message: bytes) -> None:
     make_directory(directory)
-    write_atomically(directory / f"{number:04}.msg", message)
+    path = directory / f"{number:04}.msg"
+    path.unlink(missing_ok=True)  # so that the mode holds whatever stood there
+    with open(path, "xb", opener=_opener) as file:
+        file.write(message)
+
+
+def _opener(name: str, flags: int) -> int:
+    return os.open(name, flags | os.O_CLOEXEC, 0o600)
