@@ -25,17 +25,14 @@ from bench.servers.postgresql import DATABASE, USER, PostgreSQL, program
 
 MANY = 16
 _FIGURES = ("rate", "p50_us", "p99_us")
-WORKS = {
-    "sqlite": ("read", "write", "transaction"),
-    "postgresql": ("read", "write", "transaction", "run"),
-}
-"""``run`` is a transaction that may be repeated, and so needs no turn within a node."""
+ENGINES = ("sqlite", "postgresql")
+WORKS = ("read", "write")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--engine",
-        choices=[*WORKS, "both"],
+        choices=[*ENGINES, "both"],
         default="both",
         help="the engine to measure (default: both)",
     )
@@ -53,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     if args.rounds < 1 or args.seconds <= 0:
         raise BenchError("--rounds and --seconds must be positive")
-    engines = list(WORKS) if args.engine == "both" else [args.engine]
+    engines = list(ENGINES) if args.engine == "both" else [args.engine]
     found: dict[str, Any] = {
         "rounds": args.rounds,
         "seconds": args.seconds,
@@ -106,7 +103,7 @@ def _request(
 def _measured(engine: str, place: dict[str, Any], rounds: int, seconds: float) -> dict[str, Any]:
     series = Series(warm_up=1)
     wanted: list[tuple[str, str, int]] = []
-    for work in WORKS[engine]:
+    for work in WORKS:
         wanted.append(("driver", work, 1))
         wanted += [(subject, work, n) for n in (1, MANY) for subject in ("store", "hops")]
         if engine == "postgresql":
@@ -121,7 +118,7 @@ def _measured(engine: str, place: dict[str, Any], rounds: int, seconds: float) -
     subjects = [lambda each=each: sample(*each) for each in wanted]
     interleaved(subjects, rounds, warm_up=1, progress=lambda done, of: say("."))
     say("\n")
-    return {work: _figures(series, engine, work) for work in WORKS[engine]}
+    return {work: _figures(series, engine, work) for work in WORKS}
 
 
 def _figures(series: Series, engine: str, work: str) -> dict[str, Any]:

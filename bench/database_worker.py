@@ -24,13 +24,16 @@ from bench.harness import percentile
 from novacron.component import NodeView, Progress, UndoLog
 from novacron.config.schema import DatabaseSettings, PostgresqlSettings
 from novacron.data_directory import DataDirectory
-from novacron.database import Database, Parameters, Transaction
+from novacron.database import Database
 from novacron.environment import Identity
 from novacron.security import Security
 
 ROWS = 10_000
 TABLE = "CREATE TABLE item (id BIGINT PRIMARY KEY, name TEXT NOT NULL, size BIGINT NOT NULL)"
-INSERT = "INSERT INTO item (id, name, size) VALUES (:id, :name, :size)"
+FILL = (
+    "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i + 1 < :rows)"
+    " INSERT INTO item SELECT i, 'item ' || i, i FROM n"
+)
 READ = "SELECT id, name, size FROM item WHERE id = :id"
 WRITE = "UPDATE item SET size = size + 1 WHERE id = :id"
 
@@ -107,12 +110,8 @@ async def through_component(request: dict[str, Any]) -> dict[str, float]:
     async with trio.open_nursery() as nursery:
         await database.initialize(nursery)
         if request["work"] == "fill":
-            await database.execute(TABLE)
-            async with database.transaction() as transaction:
-                rows: list[Parameters] = [
-                    {"id": n, "name": f"item {n}", "size": n} for n in range(ROWS)
-                ]
-                await transaction.execute_many(INSERT, rows)
+            await database.store.execute(TABLE)
+            await database.store.execute(FILL, {"rows": ROWS})
             figures: dict[str, float] = {}
         else:
             clock = Clock(request["seconds"])
@@ -138,24 +137,12 @@ async def _repeat(operation: Callable[[int], Awaitable[object]], clock: Clock, n
 
 def component_operation(database: Database, work: str) -> Callable[[int], Awaitable[object]]:
     async def read(row: int) -> object:
-        return await database.fetch_one(READ, {"id": row})
+        return await database.store.fetch_one(READ, {"id": row})
 
     async def write(row: int) -> object:
-        return await database.execute(WRITE, {"id": row})
+        return await database.store.execute(WRITE, {"id": row})
 
-    async def both(transaction: Transaction, row: int) -> None:
-        await transaction.fetch_one(READ, {"id": row})
-        await transaction.execute(WRITE, {"id": row})
-
-    async def transact(row: int) -> object:
-        async with database.transaction() as transaction:
-            await both(transaction, row)
-        return None
-
-    async def run(row: int) -> object:
-        return await database.run(lambda transaction: both(transaction, row))
-
-    return {"read": read, "write": write, "transaction": transact, "run": run}[work]
+    return {"read": read, "write": write}[work]
 
 
 # --- The bare driver ----------------------------------------------------------------------------
@@ -234,14 +221,8 @@ def _sqlite_driver(request: dict[str, Any]) -> Iterator[Operation]:
     def write(row: int) -> object:
         return raw.execute(WRITE, {"id": row}).rowcount
 
-    def transact(row: int) -> object:
-        raw.execute("BEGIN IMMEDIATE")
-        raw.execute(READ, {"id": row}).fetchone()
-        raw.execute(WRITE, {"id": row})
-        return raw.execute("COMMIT")
-
     with contextlib.closing(raw):
-        yield {"read": read, "write": write, "transaction": transact}[request["work"]]
+        yield {"read": read, "write": write}[request["work"]]
 
 
 @contextlib.contextmanager
@@ -257,12 +238,7 @@ def _postgresql_driver(request: dict[str, Any]) -> Iterator[Operation]:
     def write(row: int) -> object:
         return connection.execute(write_sql, {"id": row}).rowcount
 
-    def transact(row: int) -> object:
-        with connection.transaction():
-            connection.execute(read_sql, {"id": row}).fetchone()
-            return connection.execute(write_sql, {"id": row})
-
-    operations = {"read": read, "write": write, "transaction": transact, "run": transact}
+    operations = {"read": read, "write": write}
     with contextlib.closing(connection):
         yield operations[request["work"]]
 

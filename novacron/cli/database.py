@@ -1,21 +1,15 @@
-"""``novacron database``: look after the database from outside of the node."""
+"""The arguments and help of ``novacron database``; ``database_actions`` does the work."""
 
 from __future__ import annotations
 
 import argparse
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.stored import NoNodeError, StoredNode, Subparsers, add_action
-from novacron.cli.tables import as_json, cell, pairs, table
 
 if TYPE_CHECKING:
-    from novacron.database.copies.inspection import Verification
-    from novacron.database.copies.operations import Operations
     from novacron.units import NodeId
-
-PENDING = 3
 
 _FILES = {
     "DATA_DIR/database/novacron.db": "the database, unless database.path says otherwise",
@@ -27,7 +21,6 @@ _FILES = {
 
 def register(subparsers: Subparsers) -> None:
     """Add ``database`` and its actions."""
-    from novacron.cli.database_copies import register_copies
 
     parser = subparsers.add_parser(
         "database",
@@ -46,9 +39,10 @@ def register(subparsers: Subparsers) -> None:
             files=_FILES,
         ),
     )
+    parser.set_defaults(run=_run)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
-    status = add_action(
+    add_action(
         actions,
         "status",
         "show what the database is and how it is",
@@ -65,7 +59,6 @@ def register(subparsers: Subparsers) -> None:
             "3": "migrations are pending, or there is no database yet; the next boot does it",
         },
     )
-    status.set_defaults(run=show_status)
 
     migrate = add_action(
         actions,
@@ -81,7 +74,6 @@ def register(subparsers: Subparsers) -> None:
         {"0": "the schema is the newest", "3": "with --dry-run: migrations are pending"},
     )
     migrate.add_argument("--dry-run", action="store_true", help="only say what would be run")
-    migrate.set_defaults(run=migrate_schema)
 
     verify = add_action(
         actions,
@@ -101,9 +93,107 @@ def register(subparsers: Subparsers) -> None:
         "backup", metavar="BACKUP", nargs="?", help="a backup or a copy of the file"
     )
     verify.add_argument("--quick", action="store_true", help="do not read the indexes' content")
-    verify.set_defaults(run=verify_database)
 
-    register_copies(actions)
+    _register_copies(actions)
+
+
+def _register_copies(actions: Subparsers) -> None:
+    backup = add_action(
+        actions,
+        "backup",
+        "write a backup while the node runs",
+        "Write everything in the database, as it is at one moment, to one compressed file with\n"
+        "mode 0600. Nodes go on working. The file fits both engines, and this version of the\n"
+        "schema or a later one. It is there whole or not at all, and never replaces another. Keep\n"
+        "it where the database's disk is not. Secrets, certificates and the audit log are not in\n"
+        "it: copy DATA_DIR/secrets and DATA_DIR/pki as well.",
+        [
+            ("novacron database backup", "to database/backups/, with the time in its name"),
+            ("novacron database backup /mnt/backup/node1-$(date +%F).ncb", "to another disk"),
+        ],
+    )
+    backup.add_argument("file", metavar="FILE", nargs="?", help="a file that does not exist")
+
+    restore = add_action(
+        actions,
+        "restore",
+        "replace the database by a backup",
+        "Replace everything in the database by what is in FILE: a backup of either engine, or a\n"
+        "copy of a node's SQLite file. FILE is checked to its end before anything is touched. What\n"
+        "will be replaced is said, and asked about. An older schema is migrated to the newest.\n"
+        "Interrupted at any moment, the database is as it was, or restored, and nothing between.\n"
+        "A SQLite file that is replaced is kept beside the new one; the node must be stopped.\n"
+        "What is replaced on PostgreSQL is written to a backup first, in the same transaction.",
+        [
+            ("novacron database restore /mnt/backup/node1.ncb", "after looking at what it says"),
+            ("novacron database restore node1.ncb --yes --json", "for scripts"),
+        ],
+    )
+    restore.add_argument("file", metavar="FILE", help="the backup")
+    restore.add_argument("--yes", action="store_true", help="do not ask before replacing something")
+    restore.add_argument(
+        "--force",
+        action="store_true",
+        help="PostgreSQL: also while nodes are registered as running on it",
+    )
+    _add_replacing(restore)
+
+    copy = add_action(
+        actions,
+        "copy",
+        "go over from SQLite to PostgreSQL",
+        "Copy everything in a node's SQLite file to the PostgreSQL database that the configuration\n"
+        "names, in one transaction, read it back there, and compare counts and checksums. The file\n"
+        "is only read, and stays. The copy belongs to this node's cluster and no longer to a node.\n"
+        "Stop the node before, copy, set database.engine to postgresql, and start it.",
+        [
+            (
+                "novacron database copy --from sqlite:/var/lib/novacron/database/novacron.db "
+                "--to postgresql",
+                "this node's database, to the configured server",
+            ),
+            (
+                "novacron database copy --from sqlite: --to postgresql",
+                "the same, from where this node keeps it",
+            ),
+        ],
+    )
+    copy.add_argument(
+        "--from",
+        dest="source",
+        metavar="sqlite:PATH",
+        required=True,
+        help="the file; without PATH this node's",
+    )
+    copy.add_argument(
+        "--to", choices=("postgresql",), required=True, help="the database.postgresql configured"
+    )
+    copy.add_argument(
+        "--force",
+        action="store_true",
+        help="replace what is there, and do not mind nodes that run on either",
+    )
+    _add_replacing(copy)
+
+
+def _add_replacing(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--adopt",
+        action="store_true",
+        help="take another node's or cluster's data as this one's, or replace its database",
+    )
+    parser.add_argument(
+        "--discard",
+        action="store_true",
+        help="PostgreSQL: write no backup of what is replaced, for instance because it is damaged",
+    )
+
+
+def _run(args: argparse.Namespace) -> int:
+    # Late: every other command builds this parser, and needs no database code.
+    from novacron.cli.database_actions import ACTIONS
+
+    return ACTIONS[args.action](args)
 
 
 def node_id_of(node: StoredNode) -> NodeId:
@@ -112,6 +202,7 @@ def node_id_of(node: StoredNode) -> NodeId:
     Raises:
       NoNodeError: its identity cannot be read.
     """
+
     from novacron.environment.identity import decode_identity
 
     path = node.directory.identity
@@ -127,157 +218,3 @@ def node_id_of(node: StoredNode) -> NodeId:
         remedy="start the node once, or bring back its identity.json",
         key="system.data_dir",
     )
-
-
-def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
-    from novacron.database.copies.operations import operations
-
-    return operations(
-        node.settings.database,
-        node.directory,
-        node_id_of(node),
-        lambda: authorities_of(node),
-        engine,
-    )
-
-
-def authorities_of(node: StoredNode) -> tuple[str, ...]:
-    """What names the cluster that the node is of: the hash of its first authority's key, then of those
-    that it trusts and of those it trusted before.
-
-    Raises:
-      CertificateError: there is none, or it cannot be read.
-      RootsError: the list of them is damaged.
-    """
-    from novacron.cli.certificate import read
-    from novacron.security.pki import inspection
-    from novacron.security.pki import roots as trust_roots
-
-    outside = node.settings.security.ca_certificate
-    path = Path(outside) if outside else node.directory.pki / "ca.pem"
-    data = read(path)
-    roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
-    trusted = [inspection.key_hash(root.public_key()) for root in roots]
-    document = None if outside else trust_roots.read(data, str(path))
-    if document is None:
-        return tuple(trusted)
-    return tuple(dict.fromkeys((document.cluster, *trusted, *document.former)))
-
-
-def show_status(args: argparse.Namespace) -> int:
-    found = operations_of(StoredNode(args, change=False)).status()
-    if args.json:
-        print(as_json(found))
-    else:
-        _print_status(found)
-    if found["state"] == "unusable":
-        return 1
-    return 0 if found["state"] == "current" else PENDING
-
-
-def _print_status(found: dict[str, Any]) -> None:
-    from novacron.cli.progress import size
-
-    tables, backups = found.pop("tables"), found.pop("backups")
-    shown = {name.replace("_", " "): value for name, value in found.items() if value is not None}
-    if found["size"] is not None:
-        shown["size"] = size(found["size"])
-    shown["pending"] = ", ".join(found["pending"]) or "nothing"
-    print(pairs(shown))
-    if tables:
-        print()
-        print(table(("table", "rows"), [[row["table"], row["rows"]] for row in tables]))
-    print()
-    if backups:
-        rows = [[row["made"], size(row["size"]), row["file"]] for row in backups]
-        print(table(("backup", "size", "file"), rows))
-    else:
-        print("There are no backups beside it.")
-
-
-def migrate_schema(args: argparse.Namespace) -> int:
-    from novacron.cli.database_progress import DatabaseAdvance
-
-    node = StoredNode(args, change=not args.dry_run)
-    target = operations_of(node)
-    pending = [f"{step.revision} {step.name}" for step in target.pending()]
-    if args.dry_run or not pending:
-        if args.json:
-            print(as_json({"pending": pending, "migrated": False}))
-        elif pending:
-            print("These would be run, in one transaction:")
-            print("\n".join(f"  {step}" for step in pending))
-        else:
-            print("The schema is the newest.")
-        return PENDING if pending else 0
-    node.record("database.migrate", target.place, steps=pending)
-    with DatabaseAdvance(silent=args.json) as report:
-        done = target.migrate(report)
-    if args.json:
-        document = {"pending": [], "migrated": True, "from": done.before, "to": done.after}
-        print(as_json(document | {"backup": None if done.backup is None else str(done.backup)}))
-        return 0
-    print(f"Migrated from version {done.before or 'none'} to {done.after}.")
-    if done.backup is not None:
-        print(f"As it was before: {done.backup}")
-    return 0
-
-
-def verify_database(args: argparse.Namespace) -> int:
-    if args.backup:
-        return _verify_backup(args)
-    from novacron.cli.database_progress import DatabaseAdvance
-
-    target = operations_of(StoredNode(args, change=False))
-    with DatabaseAdvance(silent=args.json):
-        done = target.verify(full=not args.quick)
-    _print_findings(target.place, done, as_document=args.json)
-    return 1 if done.findings else 0
-
-
-def _print_findings(place: str, done: Verification, *, as_document: bool) -> None:
-    found = done.findings
-    if as_document:
-        rows = [{"what": one.what, "remedy": one.remedy} for one in found]
-        print(as_json({"place": place, "ok": not found, "findings": rows, "notes": done.notes}))
-        return
-    for one in found:
-        print(f"{cell(one.what)}. {one.remedy[:1].upper()}{one.remedy[1:]}.")
-    for note in done.notes:
-        print(f"Note: {cell(note)}.")
-    count = "1 finding." if len(found) == 1 else f"{len(found)} findings."
-    print(f"{place}: " + (count if found else "nothing is wrong."))
-
-
-def _verify_backup(args: argparse.Namespace) -> int:
-    from novacron.cli.database_copies import describe
-    from novacron.cli.database_progress import DatabaseAdvance
-    from novacron.config.options import load_beside_node
-    from novacron.database.copies.inspection import Finding, Verification
-    from novacron.database.copies.sources import open_file, verify_file
-    from novacron.database.copies.tables import BackupInvalidError
-    from novacron.database.store import DatabaseCorruptError
-
-    busy_timeout = load_beside_node(args).settings.database.busy_timeout
-    try:
-        source = open_file(Path(args.backup), busy_timeout=busy_timeout)
-        try:
-            with DatabaseAdvance(silent=args.json) as report:
-                verify_file(source, report)
-            document = describe(source)
-        finally:
-            source.close()
-    except (BackupInvalidError, DatabaseCorruptError) as error:
-        # What was asked for, and so an answer and no failure of the command.
-        finding = Finding(error.why or error.what, error.remedy)
-        _print_findings(args.backup, Verification([finding], []), as_document=args.json)
-        return 1
-    if args.json:
-        print(as_json(document | {"ok": True}))
-    else:
-        rows = document.pop("tables")
-        print(pairs(document))
-        print()
-        print(table(("table", "rows"), [[row["table"], row["rows"]] for row in rows]))
-        print("\nNothing is wrong with it.")
-    return 0

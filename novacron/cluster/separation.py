@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,9 +10,7 @@ from novacron.cluster.errors import LivedNodeError
 from novacron.cluster.joining import identity
 from novacron.config.schema import Settings
 from novacron.data_directory import DataDirectory
-from novacron.database.copies.sqlite_tables import explain
-from novacron.database.schema import change_owner
-from novacron.database.sqlite.connection import open_writer
+from novacron.database.sqlite.schema import change_owner
 from novacron.durable import remove_durably, write_durably
 from novacron.environment.identity import encode_identity, new_node_id
 from novacron.lock import DataDirectoryLock
@@ -62,7 +59,7 @@ def separate(
         had_joined = (directory.pki / "joined.json").exists()
         database = Path(settings.database.path or directory.database / "novacron.db")
         if database.exists():
-            _take_over(database, node_id, now())
+            change_owner(database, node_id, now())
         path = directory.identity
         try:
             write_durably(path, encode_identity(node_id, round(now(), 3)))
@@ -79,14 +76,3 @@ def separate(
         lock.release()
     outside = bool(settings.security.certificate)
     return Separated(before, str(node_id), had_joined, outside, tuple(set_aside))
-
-
-def _take_over(database: Path, node_id: NodeId, now: float) -> None:
-    try:
-        raw = open_writer(database)
-        try:
-            change_owner(raw, node_id, now)
-        finally:
-            raw.close()
-    except sqlite3.Error as error:
-        raise explain(error, database) from error

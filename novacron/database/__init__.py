@@ -1,26 +1,13 @@
-"""The node's durable state: a seam, and SQLite behind it."""
+"""The node's database, on SQLite or PostgreSQL.
+
+``store`` is the interface, ``sqlite`` and ``postgresql`` implement it, and ``component`` opens one of
+them at boot. ``copies`` is behind ``novacron database``: status, backup, restore. Machines and tasks
+of this host are in a file of their own, ``host_records``.
+"""
 
 from __future__ import annotations
 
 from novacron.database.component import Database
-from novacron.database.registrations import (
-    Registration,
-    deregister,
-    list_registrations,
-    register,
-)
-from novacron.database.store import Parameters, Reader, Row, Store, StoreStatistics, Transaction
+from novacron.database.store import Reader, Store
 
-__all__ = [
-    "Database",
-    "Parameters",
-    "Reader",
-    "Registration",
-    "Row",
-    "Store",
-    "StoreStatistics",
-    "Transaction",
-    "deregister",
-    "list_registrations",
-    "register",
-]
+__all__ = ["Database", "Reader", "Store"]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import trio
 
@@ -24,20 +24,11 @@ from novacron.component import (
 )
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
-from novacron.database.life import Life, Surroundings
-from novacron.database.store import (
-    FETCH_LIMIT,
-    DatabaseUnavailableError,
-    Parameters,
-    Row,
-    Store,
-    Transaction,
-)
+from novacron.database.engine import COMPONENT, Dependencies, Engine
+from novacron.database.store import FETCH_LIMIT, DatabaseUnavailableError, Parameters, Row, Store
 from novacron.durable import check_directory
 from novacron.environment import Identity
 from novacron.security import Security
-
-T = TypeVar("T")
 
 
 def _undo_migration(arguments: Mapping[str, Any]) -> None:
@@ -55,7 +46,7 @@ class Database(PatientComponent, ObservableComponent):
       security: started first; a server's credentials and the cluster's name come from it.
     """
 
-    name: ClassVar[str] = "database"
+    name: ClassVar[str] = COMPONENT
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
     undo_handlers: ClassVar[Mapping[str, UndoHandler]] = {"restore_backup": _undo_migration}
@@ -71,18 +62,11 @@ class Database(PatientComponent, ObservableComponent):
         progress: Progress,
     ) -> None:
         self._settings = settings
-        self._data = data
-        self._around = Surroundings(
-            self.name, security, identity, settings, data, node, undo, progress
-        )
-        self._life: Life | None = None
-        self._store: Store | None = None
-
-    @property
-    def path(self) -> Path:
+        self.path = Path(settings.path or data.database / "novacron.db")
         """The file of SQLite."""
-        configured = self._settings.path
-        return Path(configured) if configured else self._data.database / "novacron.db"
+        self._dependencies = Dependencies(security, identity, settings, data, node, undo, progress)
+        self._engine: Engine[Any] | None = None
+        self._store: Store | None = None
 
     @property
     def store(self) -> Store:
@@ -95,63 +79,59 @@ class Database(PatientComponent, ObservableComponent):
             )
         return self._store
 
-    # --- Life ------------------------------------------------------------------------------------
-
     def preflight(self) -> None:
-        """Raises DatabaseError or SecretReferenceError: what a connection takes cannot be read, or
-        there can be no SQLite file. No server is asked, and no file opened, which could change it."""
+        """Raise DatabaseError or SecretReferenceError if a credential is unreadable or the SQLite file
+        cannot be made. Asks no server and opens no database, which could change it."""
         if self._settings.engine == "postgresql":
             from novacron.database.postgresql.target import Target
 
             target = Target(self._settings.postgresql, query_timeout=self._settings.query_timeout)
-            try:
+            with closing(target):
                 for endpoint in target.endpoints:
                     target.parameters(endpoint, None)
-            finally:
-                target.close()
             return
-        try:
-            check_directory(self.path.parent)
-        except OSError as exc:
-            from novacron.database.sqlite.opening import explain_os_error
+        from novacron.database.sqlite.startup import file_errors
 
-            raise explain_os_error(exc, self.path) from exc
+        with file_errors(self.path):
+            check_directory(self.path.parent)
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises DatabaseError. A server that is only away is no reason: it is waited for, see
+        """Raises DatabaseError. An unreachable server is no error: the node waits for it, see
         :attr:`complete`."""
-        if self._life is None:
+        if self._engine is None:
             # Kept over restarts: it knows what was lost in this process.
-            self._life = await self._begin()
-        self._store = await self._life.open(nursery)
+            self._engine = await self._load_engine()
+        self._store = await self._engine.open(nursery)
 
     @property
     def complete(self) -> trio.Event:
-        assert self._life is not None
-        return self._life.complete
+        assert self._engine is not None
+        return self._engine.complete
 
-    async def _begin(self) -> Life:
+    async def _load_engine(self) -> Engine[Any]:
         if self._settings.engine == "postgresql":
             # In a thread, since its driver takes a tenth of a second to import.
-            return await trio.to_thread.run_sync(_postgresql_life, self._around)
-        from novacron.database.sqlite.life import SqliteLife
+            return await trio.to_thread.run_sync(_postgresql_engine, self._dependencies)
+        from novacron.database.sqlite.engine import SqliteEngine
 
-        return SqliteLife(self.path, self._around)
+        return SqliteEngine(self.path, self._dependencies)
 
     async def shutdown(self) -> None:
         self._store = None
-        if self._life is not None:
-            await self._life.close()
+        if self._engine is not None:
+            await self._engine.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Healthy says that nothing is known to be wrong. A server that is away is no reason to
         restart this node: then it is degraded."""
-        if self._life is None:
+        if self._engine is None or self._store is None:
             return Health(HealthState.UNKNOWN, "not open")
-        return await self._life.health(depth)
+        return await self._engine.health(self._store, depth)
 
     def statistics(self) -> Mapping[str, Any]:
-        return {} if self._store is None or self._life is None else self._life.statistics()
+        if self._engine is None or self._store is None:
+            return {}
+        return {**self._engine.describe(self._store), **self._store.statistics()._asdict()}
 
     # --- The store -------------------------------------------------------------------------------
 
@@ -179,28 +159,8 @@ class Database(PatientComponent, ObservableComponent):
     ) -> int:
         return await self.store.execute(sql, parameters, within=within)
 
-    def transaction(
-        self, *, within: float | None = None
-    ) -> AbstractAsyncContextManager[Transaction]:
-        return self.store.transaction(within=within)
 
-    async def run(
-        self, work: Callable[[Transaction], Awaitable[T]], *, within: float | None = None
-    ) -> T:
-        return await self.store.run(work, within=within)
+def _postgresql_engine(dependencies: Dependencies) -> Engine[Any]:
+    from novacron.database.postgresql.engine import PostgresqlEngine
 
-    def stream(
-        self,
-        sql: str,
-        parameters: Parameters | None = None,
-        *,
-        batch_rows: int = 256,
-        within: float | None = None,
-    ) -> AbstractAsyncContextManager[AsyncIterator[Row]]:
-        return self.store.stream(sql, parameters, batch_rows=batch_rows, within=within)
-
-
-def _postgresql_life(around: Surroundings) -> Life:
-    from novacron.database.postgresql.life import PostgresqlLife
-
-    return PostgresqlLife(around)
+    return PostgresqlEngine(dependencies)

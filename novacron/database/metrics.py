@@ -1,7 +1,9 @@
-"""What both engines count."""
+"""The metrics of both engines."""
 
 from __future__ import annotations
 
+from novacron.database.store import StoreStatistics
+from novacron.errors import DatabaseError
 from novacron.observe import Counter, Gauge, Histogram
 
 STATEMENTS = Counter(
@@ -14,3 +16,23 @@ SECONDS = Histogram(
 )
 ERRORS = Counter("novacron_database_errors_total", "Statements that failed.", ("code",))
 WAITING = Gauge("novacron_database_waiting", "Calls that wait for a connection.")
+
+
+class Tally:
+    """Counts the statements of one store, for its statistics and for the metrics."""
+
+    def __init__(self) -> None:
+        self.counts = {"read": 0, "write": 0, "error": 0}
+
+    def done(self, kind: str, seconds: float) -> None:
+        self.counts[kind] += 1
+        STATEMENTS.inc(kind)
+        SECONDS.observe(seconds, kind)
+
+    def failed(self, error: DatabaseError) -> None:
+        self.counts["error"] += 1
+        ERRORS.inc(error.code)
+
+    def statistics(self, engine: str, waiting: int, connections: int) -> StoreStatistics:
+        reads, writes, errors = self.counts.values()
+        return StoreStatistics(engine, reads, writes, errors, waiting, connections)

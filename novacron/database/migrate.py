@@ -1,76 +1,54 @@
-"""Runs Alembic. Imported, and importing it, only where a migration is pending."""
+"""Runs Alembic, for both engines. Import it only where a migration is pending: that takes 300 ms."""
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from alembic import command
+from alembic.config import Config
+from sqlalchemy import create_engine
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.pool import StaticPool
 
 from novacron.database import schema
-
-if TYPE_CHECKING:
-    from alembic.config import Config
 
 _one_at_a_time = threading.Lock()
 """Alembic keeps the migration that runs in a module-level proxy."""
 
 
-def run_migrations(
-    url: str,
-    connect: Callable[[], Any],
-    revision: str = "head",
-    *,
-    begin: str = "",
-    keep: bool = False,
-) -> None:
-    """Run what is pending up to *revision* on what *connect* returns, for the dialect of *url*.
+class Migrator:
+    """Migrates on *raw*, a driver's connection in autocommit mode, inside the caller's transaction.
 
-    Args:
-      begin: what is sent where SQLAlchemy thinks that a transaction begins.
-      keep: leave what *connect* returned open.
-
-    Raises what the driver raises.
+    Make it before that transaction begins: SQLAlchemy first asks the server about itself, and ends
+    any open transaction afterwards.
     """
-    from alembic import command
-    from sqlalchemy import create_engine, event
-    from sqlalchemy.engine import Connection
-    from sqlalchemy.exc import DBAPIError
-    from sqlalchemy.pool import StaticPool
 
-    config = _config()
-    engine = create_engine(url, creator=connect, poolclass=StaticPool)
-    if begin:
+    def __init__(self, dialect: str, raw: Any) -> None:
+        engine = create_engine(
+            f"{dialect}://", creator=lambda: raw, poolclass=StaticPool, pool_reset_on_return=None
+        )
+        with _driver_errors():
+            self._connection = engine.connect()
+        # Never ended, and nothing is sent for it: it tells Alembic that the caller commits.
+        self._connection.begin()
 
-        @event.listens_for(engine, "begin")
-        def send_begin(connection: Connection) -> None:
-            connection.exec_driver_sql(begin)
-
-    try:
-        with _one_at_a_time, engine.connect() as connection:
-            config.attributes["connection"] = connection
+    def upgrade(self, revision: str = "head") -> None:
+        """Bring the schema to *revision* without committing. Raises the driver's errors."""
+        config = Config(attributes={"connection": self._connection})
+        config.set_main_option("script_location", str(schema.MIGRATIONS).replace("%", "%%"))
+        config.set_main_option("path_separator", "os")
+        with _one_at_a_time, _driver_errors():
             command.upgrade(config, revision)
+
+
+@contextmanager
+def _driver_errors() -> Iterator[None]:
+    try:
+        yield
     except DBAPIError as error:
-        if isinstance(error.orig, Exception):
-            raise error.orig from error
-        raise
-    finally:
-        engine.dispose(close=not keep)
-
-
-def head() -> str:
-    """The newest revision as Alembic itself sees it."""
-    from alembic.script import ScriptDirectory
-
-    newest = ScriptDirectory.from_config(_config()).get_current_head()
-    if newest is None:
-        raise LookupError(f"no migration in {schema.MIGRATIONS}")
-    return newest
-
-
-def _config() -> Config:
-    from alembic.config import Config
-
-    config = Config()
-    config.set_main_option("script_location", str(schema.MIGRATIONS).replace("%", "%%"))
-    config.set_main_option("path_separator", "os")
-    return config
+        if error.orig is None:
+            raise
+        raise error.orig from error

@@ -1,30 +1,24 @@
-"""The database seam: what every engine offers, and the errors it maps its own to.
+"""The interface that both engines implement, and the errors they map their own to.
 
-Portable SQL is the contract. Statements are written once and run on SQLite and PostgreSQL:
+Statements are written once and run on SQLite and PostgreSQL:
 
-* Parameters are named, ``:name``, and passed as a mapping. An engine whose driver wants another
-  style translates. A type is cast with ``CAST(x AS t)``, never ``x::t``.
+* Parameters are named, ``:name``, and passed as a mapping. A type is cast with ``CAST(x AS t)``,
+  never ``x::t``.
 * Rows are tuples in the order of the select list. Values are ``None``, ``int``, ``float``,
   ``str`` and ``bytes``; booleans are stored as 0 and 1, instants as seconds since the epoch,
   JSON as text.
-* Reads outside a transaction may run at the same time, each on a consistent snapshot. Writers
-  take turns: one transaction at a time in this process. Whatever else writes at the same time
-  (on PostgreSQL: other nodes), the result is that of some order one after the other. Where another
-  node was faster, a transaction fails with :class:`DatabaseTransientError` and nothing of it is
-  kept; :meth:`Store.run` repeats it. On SQLite, whose file belongs to one node, that does not
-  happen.
-* An error inside a transaction ends it, whatever the engine: nothing of it is kept, and every
-  later use of it raises :class:`DatabaseConflictError`.
-* A cancelled call interrupts its statement and returns when the engine has let go of it. Whether
-  a cancelled commit happened is known: the call returns if it did, and raises if it did not.
-* A server may be lost between a commit and its answer. Then nobody knows, and the error says so:
-  :class:`DatabaseOutcomeUnknownError`. No change is ever repeated after it.
+* Each statement is a transaction of its own. Reads see a consistent snapshot, and changes are
+  serializable, also against other nodes.
+* A cancelled call interrupts its statement and waits until the engine has stopped it. The call
+  returns if the change was committed, and raises if it was not.
+* If a server is lost between a commit and its answer, the call raises
+  :class:`DatabaseOutcomeUnknownError`. Such a change is never repeated.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
 from novacron.errors import (
@@ -38,19 +32,21 @@ from novacron.errors import (
 )
 from novacron.record import Record
 
-T = TypeVar("T")
-
 Value = None | int | float | str | bytes
 Parameters = Mapping[str, Value]
 Row = tuple[Any, ...]
 
 FETCH_LIMIT = 10_000
 """Rows :meth:`Reader.fetch_all` returns at most by default: what a caller may hold in memory
-without having thought about it. More is streamed, or asked for with ``limit``."""
+without having thought about it. Ask for more with ``limit``."""
 
 MAX_WAITING = 1024
 """Calls that may wait for a connection. Past it a caller is told to slow down at once, since it
 would only add to a queue that is already longer than a statement deadline."""
+
+CLOSE_GRACE = 1.0
+"""Seconds a running statement gets to end by itself when the store is closed: its callers were
+stopped before, so anything still running is a forgotten query."""
 
 
 class DatabaseTransientError(DatabaseError, TransientError):
@@ -60,7 +56,7 @@ class DatabaseTransientError(DatabaseError, TransientError):
 
 
 class DatabaseConflictError(DatabaseError, ConflictError):
-    """A unique or foreign key forbids it, or the transaction is already over."""
+    """A unique or foreign key forbids it."""
 
     code = "database.conflict"
 
@@ -158,6 +154,41 @@ class DatabaseMisuseError(DatabaseError, LocalProtocolError):
     code = "database.misuse"
 
 
+def busy_error(why: str, key: str) -> DatabaseLimitError:
+    return DatabaseLimitError(
+        "the database is busy",
+        why=why,
+        remedy="slow down and try again, or raise the limit",
+        key=key,
+    )
+
+
+def closed_error() -> DatabaseUnavailableError:
+    return DatabaseUnavailableError(
+        "the database is closed",
+        why="the node is stopping, or its database component is not running",
+        remedy="try again when the node is ready",
+    )
+
+
+def bad_statement(why: str) -> DatabaseInvalidError:
+    return DatabaseInvalidError(
+        "the database refused a statement",
+        why=why,
+        remedy="this is a defect in NovaCron; report it with this message",
+    )
+
+
+def too_many_rows(limit: int) -> DatabaseLimitError:
+    return DatabaseLimitError(
+        "a query has too many rows", why=f"more than {limit}", remedy="narrow it"
+    )
+
+
+def stray_transaction() -> DatabaseMisuseError:
+    return DatabaseMisuseError("a statement left a transaction open", why="BEGIN was sent")
+
+
 class StoreStatistics(Record):
     """Counted since the store was opened."""
 
@@ -172,7 +203,7 @@ class StoreStatistics(Record):
 
 
 class Reader(Protocol):
-    """Where rows can be read. All *within* values are seconds and include the wait for a
+    """The reading half of a store. All *within* values are seconds and include the wait for a
     connection; ``None`` takes the configured ``database.query_timeout``."""
 
     async def fetch_all(
@@ -193,25 +224,8 @@ class Reader(Protocol):
         ...
 
 
-class Transaction(Reader, Protocol):
-    """Statements that happen together or not at all. One task at a time runs a statement;
-    others that share the transaction wait for their turn."""
-
-    async def execute(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
-    ) -> int:
-        """Run one statement; the number of rows it changed."""
-        ...
-
-    async def execute_many(
-        self, sql: str, parameters: Sequence[Parameters], *, within: float | None = None
-    ) -> int:
-        """Run one statement for each element; the number of rows changed in all."""
-        ...
-
-
 class Store(Reader, Protocol):
-    """One database. Whoever opened it calls :meth:`close`."""
+    """One database. Its opener calls :meth:`close`."""
 
     @property
     def engine(self) -> str:
@@ -224,46 +238,8 @@ class Store(Reader, Protocol):
         """Run one changing statement durably, as a transaction of its own; the rows changed."""
         ...
 
-    def transaction(
-        self, *, within: float | None = None
-    ) -> AbstractAsyncContextManager[Transaction]:
-        """The single writer's turn. Committed durably on a normal exit, rolled back on any
-        exception. *within* bounds the wait for the turn; each statement has its own.
-
-        Raises:
-          DatabaseLimitError: the turn did not come in time.
-          DatabaseMisuseError: this task is inside a transaction already.
-        """
-        ...
-
-    async def run(
-        self, work: Callable[[Transaction], Awaitable[T]], *, within: float | None = None
-    ) -> T:
-        """What *work* returns, called in a transaction that is committed when it returns.
-
-        For work that may be called again: it is, in a new transaction, when another node's
-        transaction was in the way or the connection broke before the commit, for as long as
-        ``database.postgresql.retry_for`` allows. So whatever it does besides the database must bear
-        being done twice. *within* bounds it all.
-
-        Raises what :meth:`transaction` does, and what *work* raises.
-        """
-        ...
-
-    def stream(
-        self,
-        sql: str,
-        parameters: Parameters | None = None,
-        *,
-        batch_rows: int = 256,
-        within: float | None = None,
-    ) -> AbstractAsyncContextManager[AsyncIterator[Row]]:
-        """Rows of any number in bounded memory: *batch_rows* at a time. Holds one connection until
-        the block is left, so leave it soon; *within* is for each batch."""
-        ...
-
     async def check(self, *, within: float | None = None) -> list[str]:
-        """What the engine finds wrong with its own storage; empty if nothing."""
+        """The faults that the engine finds in its own storage."""
         ...
 
     def statistics(self) -> StoreStatistics: ...
@@ -272,3 +248,20 @@ class Store(Reader, Protocol):
         """Refuse new calls, let running statements end for a moment, interrupt the rest, close
         every connection. Harmless when repeated."""
         ...
+
+
+class _Closable(Protocol):
+    def close(self) -> None: ...
+
+
+C = TypeVar("C", bound=_Closable)
+
+
+@contextmanager
+def closed_on_error(resource: C) -> Iterator[C]:
+    """Close *resource* if the block raises; otherwise it stays open for the caller."""
+    try:
+        yield resource
+    except BaseException:
+        resource.close()
+        raise

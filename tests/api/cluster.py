@@ -105,7 +105,7 @@ async def postgresql_store(settings: PostgresqlSettings) -> AsyncIterator[Postgr
     """A store on the database that *settings* name."""
     store = PostgresqlStore(Target(settings, query_timeout=10.0))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(store.keep)
+        nursery.start_soon(store.supervise)
         try:
             yield store
         finally:

@@ -56,8 +56,6 @@ NUMERIC = "the host is a number, so no name server is asked"
 ALLOWED_BLOCKING = {
     ("novacron/environment/ports.py", "socket.getaddrinfo"): IN_A_WORKER,
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/database/copies/sqlite_tables.py", "time.sleep"): "a command has no event loop",
-    ("novacron/database/sqlite/opening.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/postgresql/migrate.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/filelock.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,

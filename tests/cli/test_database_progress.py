@@ -7,7 +7,7 @@ import io
 import pytest
 
 from novacron.cli import advance
-from novacron.cli.database_progress import DatabaseAdvance
+from novacron.cli.database_actions import DatabaseAdvance
 
 
 def test_where_nothing_can_be_redrawn_there_is_a_line_now_and_then(

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from novacron.data_directory import DataDirectory
-from novacron.database.schema import read_state, revisions
 from novacron.database.sqlite.connection import open_reader
-from novacron.database.sqlite.opening import fill
+from novacron.database.sqlite.schema import fill, read_state
 from novacron.environment.identity import decode_identity
 from novacron.units import NodeId
 from tests.cli.booted import Booted
@@ -34,7 +33,7 @@ def owner(data: DataDirectory) -> str | None:
     path = data.database / "novacron.db"
     raw = open_reader(path)
     try:
-        return read_state(raw, path, revisions()).node_id
+        return read_state(raw, path).node_id
     finally:
         raw.close()
 

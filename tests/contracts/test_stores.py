@@ -35,7 +35,7 @@ async def sqlite(directory: Path) -> AsyncIterator[Store]:
 async def postgresql(settings: PostgresqlSettings) -> AsyncIterator[Store]:
     store = PostgresqlStore(Target(settings, query_timeout=10.0))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(store.keep)
+        nursery.start_soon(store.supervise)
         try:
             yield store
         finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -16,8 +17,9 @@ from novacron.component import NodeView, Progress, UndoLog
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.component import Database
-from novacron.database.sqlite.opening import Opening, Plan, open_database
-from novacron.database.store import DatabaseLimitError
+from novacron.database.sqlite.startup import Opening, Plan, open_database
+from novacron.database.sqlite.store import SqliteStore
+from novacron.database.store import DatabaseLimitError, Store
 from novacron.environment import Identity
 from novacron.errors import DatabaseError
 from novacron.security import Security
@@ -161,3 +163,40 @@ def kept(root: Path) -> list[Path]:
     """The boxes in the quarantine."""
     area = DataDirectory(root).quarantine_area
     return sorted(area.iterdir()) if area.exists() else []
+
+
+async def registrations(store: Store) -> list[Any]:
+    """Node, boot, addresses and whether it runs, for each node that registered."""
+    return await store.fetch_all(
+        "SELECT node_id, boot_id, addresses, stopped IS NULL FROM node_registration ORDER BY 1"
+    )
+
+
+@asynccontextmanager
+async def busy_writer(store: SqliteStore) -> AsyncIterator[None]:
+    """Keep the writer's thread in a statement that takes no lock, so that changes queue up."""
+    entered, let_go = threading.Event(), threading.Event()
+
+    def hold() -> bool:
+        entered.set()
+        return let_go.wait(60)
+
+    assert store._writer._raw is not None
+    store._writer._raw.create_function("hold", 0, hold)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(store.execute, "SELECT hold()")
+        await trio.to_thread.run_sync(entered.wait, 60)
+        try:
+            yield
+        finally:
+            let_go.set()
+
+
+@asynccontextmanager
+async def held_connection(store: Any) -> AsyncIterator[Any]:
+    """Take a connection out of a PostgreSQL store's pool."""
+    connection = await store.pool.take(None, trio.current_time() + 60)
+    try:
+        yield connection
+    finally:
+        store.pool.give_back(connection)

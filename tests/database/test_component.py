@@ -16,24 +16,24 @@ import trio
 from novacron.component import Component, HealthDepth, HealthState
 from novacron.config.schema import DatabaseSettings
 from novacron.database import Database
-from novacron.database.sqlite import life as module
-from novacron.database.sqlite import opening
+from novacron.database.sqlite import engine as module
+from novacron.database.sqlite import startup
+from novacron.database.sqlite.files import suspect_marker
 from novacron.database.store import (
     DatabaseCorruptError,
     DatabaseSchemaError,
     DatabaseTransientError,
     DatabaseUnavailableError,
 )
-from tests.database.support import NODE, OTHER, Bench, change, kept, rows
+from tests.database.support import NODE, OTHER, Bench, busy_writer, change, kept, rows
 
 
 async def test_a_first_boot_makes_a_database_and_the_next_finds_it(tmp_path: Path) -> None:
     bench = Bench(tmp_path / "data")
     async with bench.booted() as database:
-        assert database.engine == "sqlite"
-        assert await database.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
-        async with database.transaction() as tx:
-            await tx.execute("INSERT INTO node_heartbeat VALUES ('n', 'b', 1.5)")
+        assert database.store.engine == "sqlite"
+        assert await database.store.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
+        await database.store.execute("INSERT INTO node_heartbeat VALUES ('n', 'b', 1.5)")
     assert bench.path.stat().st_mode & 0o777 == 0o600
     assert bench.path.parent.stat().st_mode & 0o777 == 0o700
     assert sorted(path.name for path in bench.path.parent.iterdir()) == [
@@ -41,11 +41,8 @@ async def test_a_first_boot_makes_a_database_and_the_next_finds_it(tmp_path: Pat
         "novacron.db.created",
     ]
     again = Bench(tmp_path / "data")
-    async with (
-        again.booted() as database,
-        database.stream("SELECT beat FROM node_heartbeat") as stream,
-    ):
-        assert [row async for row in stream] == [(1.5,)]
+    async with again.booted() as database:
+        assert await database.store.fetch_all("SELECT beat FROM node_heartbeat") == [(1.5,)]
     assert bench.node.said == again.node.said == []
     assert bench.undo.steps == again.undo.steps == []
 
@@ -54,9 +51,9 @@ async def test_the_component_can_be_started_again_after_it_stopped(root: Path) -
     bench = Bench(root)
     for _ in range(3):
         async with bench.booted() as database:
-            assert await database.fetch_one("SELECT 1") == (1,)
+            assert await database.store.fetch_one("SELECT 1") == (1,)
         with pytest.raises(DatabaseUnavailableError) as caught:
-            await database.fetch_one("SELECT 1")
+            await database.store.fetch_one("SELECT 1")
         assert "is not open" in str(caught.value)
 
 
@@ -111,10 +108,10 @@ async def test_another_nodes_database_is_refused_untouched(root: Path) -> None:
 async def test_the_path_can_be_configured(tmp_path: Path) -> None:
     bench = Bench(tmp_path / "data", path=str(tmp_path / "elsewhere" / "state 100%?.sqlite"))
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
+        assert await database.store.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
     assert (tmp_path / "elsewhere" / "state 100%?.sqlite").exists()
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
+        assert await database.store.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
 
 
 @pytest.mark.parametrize("depth", HealthDepth)
@@ -130,7 +127,7 @@ async def test_a_running_database_is_healthy_at_every_depth(root: Path, depth: H
 async def test_a_database_that_is_held_up_is_degraded_and_not_dead(root: Path) -> None:
     bench = Bench(root)
     async with bench.booted() as database:
-        async with database.transaction(), trio.open_nursery() as nursery:
+        async with busy_writer(database.store), trio.open_nursery() as nursery:
             seen: list[HealthState] = []
 
             async def look() -> None:
@@ -170,28 +167,28 @@ def damage(path: Path) -> bytes:
 async def test_damage_met_while_serving_is_repaired_by_a_restart(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(opening, "FOREGROUND_CHECK_BYTES", 0)
+    monkeypatch.setattr(startup, "FOREGROUND_CHECK_BYTES", 0)
     bench = Bench(root, integrity_check="off")
     data = damage(bench.path)
     async with bench.booted() as database:
         with pytest.raises(DatabaseCorruptError) as caught:
-            await database.fetch_all("SELECT * FROM node_registration NOT INDEXED")
+            await database.store.fetch_all("SELECT * FROM node_registration NOT INDEXED")
         assert "Restart the node" in str(caught.value)
         health = await database.health_check(HealthDepth.SHALLOW)
         assert health.state is HealthState.UNHEALTHY
     # A new process, with the check switched off still.
     again = Bench(root, integrity_check="off")
     async with again.booted() as database:
-        assert await database.fetch_all("SELECT * FROM node_registration") == []
+        assert await database.store.fetch_all("SELECT * FROM node_registration") == []
     (box,) = kept(root)
     assert (box / "novacron.db").read_bytes() == data
-    assert not opening.suspicion(bench.path).exists()
+    assert not suspect_marker(bench.path).exists()
 
 
 async def test_a_large_file_is_checked_while_the_node_serves(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(opening, "FOREGROUND_CHECK_BYTES", 0)
+    monkeypatch.setattr(startup, "FOREGROUND_CHECK_BYTES", 0)
     bench = Bench(root)
     data = damage(bench.path)
     with pytest.raises(ExceptionGroup) as caught:
@@ -201,7 +198,7 @@ async def test_a_large_file_is_checked_while_the_node_serves(
     assert kept(root) == [], "nothing is moved while the node serves from it"
     # What the supervisor does next.
     async with bench.booted() as database:
-        assert await database.fetch_all("SELECT * FROM node_registration") == []
+        assert await database.store.fetch_all("SELECT * FROM node_registration") == []
     (box,) = kept(root)
     assert (box / "novacron.db").read_bytes() == data
     (warning,) = bench.node.said
@@ -211,15 +208,15 @@ async def test_a_large_file_is_checked_while_the_node_serves(
 async def test_a_large_sound_file_raises_no_alarm(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(opening, "FOREGROUND_CHECK_BYTES", 0)
+    monkeypatch.setattr(startup, "FOREGROUND_CHECK_BYTES", 0)
     done = trio.Event()
-    plain = module.SqliteLife._check_in_background
+    plain = module.SqliteEngine._check_in_background
 
-    async def watched(self: module.SqliteLife, store: module.SqliteStore) -> None:
+    async def watched(self: module.SqliteEngine, store: module.SqliteStore) -> None:
         await plain(self, store)
         done.set()
 
-    monkeypatch.setattr(module.SqliteLife, "_check_in_background", watched)
+    monkeypatch.setattr(module.SqliteEngine, "_check_in_background", watched)
     async with Bench(root).booted():
         await done.wait()
 
@@ -271,7 +268,7 @@ async def test_a_database_that_stays_locked_is_not_ready(root: Path) -> None:
         holder.execute("ROLLBACK")
     assert caught.group_contains(DatabaseTransientError, match="is locked")
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT 1") == (1,)
+        assert await database.store.fetch_one("SELECT 1") == (1,)
 
 
 async def test_a_lock_that_is_given_back_in_time_is_waited_for(root: Path) -> None:
@@ -289,7 +286,7 @@ async def test_a_lock_that_is_given_back_in_time_is_waited_for(root: Path) -> No
         async with trio.open_nursery() as nursery:
             nursery.start_soon(give_back)
             async with bench.booted() as database:
-                assert await database.fetch_one("SELECT 1") == (1,)
+                assert await database.store.fetch_one("SELECT 1") == (1,)
 
 
 @pytest.mark.parametrize("replaced", [False, True])
@@ -312,7 +309,7 @@ async def test_a_file_that_is_moved_under_a_running_node_is_unhealthy(
 
 async def test_statistics_are_plain_values(root: Path) -> None:
     async with Bench(root).booted() as database:
-        await database.fetch_all("SELECT 1")
+        await database.store.fetch_all("SELECT 1")
         figures = database.statistics()
     assert figures["engine"] == "sqlite"
     assert figures["reads"] == 1
@@ -330,8 +327,8 @@ async def test_nothing_heavy_is_imported_by_a_repair_that_has_a_backup(root: Pat
     # Guards the import boundary itself: only migrate.py may name the migration tool.
     package = Path(sys.modules[Database.__module__].__file__ or "").parent
     for path in package.glob("*.py"):
-        if path.stem not in ("migrate", "postgresql_migrate", "postgresql_migrating"):
+        if path.stem != "migrate":
             text = path.read_text()
             assert "import alembic" not in text
             assert "from alembic" not in text
-            assert "sqlalchemy" not in text.lower().replace("alembic and sqlalchemy", "")
+            assert "sqlalchemy" not in text.lower().replace("and sqlalchemy take", "")

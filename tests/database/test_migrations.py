@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from novacron.data_directory import DataDirectory
-from novacron.database import migrate, schema
+from novacron.database import schema
 from novacron.database.sqlite.backup import (
     list_backups,
     newest_good_backup,
@@ -65,10 +65,6 @@ def second(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return scripts
 
 
-def test_the_file_names_and_alembic_agree_on_the_newest_revision() -> None:
-    assert schema.revisions()[-1] == migrate.head()
-
-
 def test_the_revisions_are_one_line_in_the_order_of_their_numbers() -> None:
     from alembic.config import Config
     from alembic.script import ScriptDirectory
@@ -97,7 +93,7 @@ if len(sys.argv) > 2:
 bench = Bench(Path(sys.argv[1]))
 async def main():
     async with bench.booted() as database:
-        print("version", await database.fetch_one("SELECT version_num FROM alembic_version"))
+        print("version", await database.store.fetch_one("SELECT version_num FROM alembic_version"))
 trio.run(main)
 print("undo", bench.undo.steps)
 print("heavy", sorted(m for m in sys.modules if m.split(".")[0] in ("alembic", "sqlalchemy", "mako")))
@@ -128,8 +124,10 @@ def test_a_boot_without_a_pending_migration_imports_nothing_heavy(root: Path) ->
 async def test_a_pending_migration_is_backed_up_noted_and_applied(root: Path, second: Path) -> None:
     bench = Bench(root)
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT id FROM second") == (7,)
-        assert await database.fetch_one("SELECT count(*), count(zone) FROM node_registration") == (
+        assert await database.store.fetch_one("SELECT id FROM second") == (7,)
+        assert await database.store.fetch_one(
+            "SELECT count(*), count(zone) FROM node_registration"
+        ) == (
             300,
             0,
         )
@@ -163,13 +161,13 @@ async def test_the_undo_step_restores_and_may_run_twice(root: Path, second: Path
     )
     again = Bench(root)
     async with again.booted() as database:
-        assert await database.fetch_one("SELECT id FROM second") == (7,)
+        assert await database.store.fetch_one("SELECT id FROM second") == (7,)
 
 
 async def test_the_undo_step_removes_the_log_of_what_it_replaces(root: Path, second: Path) -> None:
     bench = Bench(root)
     async with bench.booted() as database:
-        await database.execute("INSERT INTO second VALUES (9)")
+        await database.store.execute("INSERT INTO second VALUES (9)")
         crashed = root.parent / "crashed"
         await trio.to_thread.run_sync(shutil.copytree, root, crashed)
     arguments = {
@@ -219,7 +217,7 @@ async def test_a_migration_that_fails_leaves_the_old_schema(
     assert rows(bench.path, "SELECT version_num FROM alembic_version") == [(NEWEST,)]
     monkeypatch.delenv("TEST_FAIL_IN_MIGRATION")
     async with Bench(root).booted() as database:
-        assert await database.fetch_one("SELECT id FROM second") == (7,)
+        assert await database.store.fetch_one("SELECT id FROM second") == (7,)
 
 
 def test_a_newer_schema_is_refused_untouched(root: Path) -> None:
@@ -253,7 +251,7 @@ async def test_an_empty_database_of_the_operator_is_filled(tmp_path: Path) -> No
     change(file_of(tmp_path), "PRAGMA journal_mode=WAL", "VACUUM")
     bench = Bench(tmp_path)
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
+        assert await database.store.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
     assert bench.undo.steps == []
     assert list_backups(bench.path) == []
 
@@ -294,7 +292,7 @@ async def test_a_disk_too_full_for_the_backup_stops_the_migration(
     assert list(path.parent.glob("backups/*")) == []
     filler.unlink()
     async with Bench(small_disk / "data").booted() as database:
-        assert await database.fetch_one("SELECT id FROM second") == (7,)
+        assert await database.store.fetch_one("SELECT id FROM second") == (7,)
 
 
 async def test_a_restored_backup_of_an_older_schema_is_migrated(root: Path, second: Path) -> None:
@@ -304,7 +302,7 @@ async def test_a_restored_backup_of_an_older_schema_is_migrated(root: Path, seco
     bench.path.write_bytes(b"junk" * 1000)
     again = Bench(root)
     async with again.booted() as database:
-        assert await database.fetch_one("SELECT id FROM second") == (7,)
+        assert await database.store.fetch_one("SELECT id FROM second") == (7,)
     assert len(again.node.said) == 1
     assert len(again.undo.steps) == 1
 
@@ -316,10 +314,12 @@ def test_a_backup_of_another_node_is_not_restored(root: Path, tmp_path: Path) ->
     raw = open_reader(file_of(root))
     made = make_backup(raw, file_of(root), NEWEST)
     raw.close()
-    found = newest_good_backup(file_of(root), (NEWEST,), NODE)
+    found = newest_good_backup(file_of(root), NODE)
     assert found is not None
-    assert found[0] == made
-    assert newest_good_backup(file_of(root), (NEWEST,), "somebody else") is None
-    assert newest_good_backup(file_of(root), ("0000",), NODE) is None
+    assert found == made
+    assert newest_good_backup(file_of(root), "somebody else") is None
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("novacron.database.sqlite.schema.revisions", lambda: ("0000",))
+        assert newest_good_backup(file_of(root), NODE) is None
     prune_backups(file_of(root), 0)
-    assert newest_good_backup(file_of(root), (NEWEST,), NODE) is None
+    assert newest_good_backup(file_of(root), NODE) is None

@@ -1,4 +1,6 @@
-"""What is in a database, carried elsewhere: to a backup file, back, or to the other engine.
+"""The work behind ``novacron database``: status, verify, migrate, backup, restore and copy.
 
-Nothing here is imported by a running node. Everything blocks.
+``operations`` is the interface, and ``sqlite`` and ``postgresql`` implement it. Rows travel from a snapshot
+(``tables``) into a backup file (``writer``, ``reader``) or into a database (``loader``). Everything blocks,
+and a running node imports none of it.
 """

@@ -1,22 +1,25 @@
-"""Tables as both engines and a backup file have them, and where they come from and go to."""
+"""Tables in a form that both engines and backup files share, with their sources and destinations."""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, Final, Protocol
 
 import msgpack  # type: ignore[import-untyped]
 
+from novacron.database.store import DatabaseUnavailableError
 from novacron.errors import ConflictError, DatabaseError, InvalidError
 from novacron.record import Record
 
 KINDS: Final = ("integer", "real", "text", "blob", "number")
-"""What a column holds by its declaration. ``number`` is SQLite's own: whole or not."""
+"""The declared types of columns. ``number`` is SQLite's own: whole or not."""
 
 OWNER_TABLES: Final = frozenset(("node_identity", "cluster_identity"))
-"""Whose the database is. Their rows stay behind: what is restored belongs to who restores it, and
-whose it was stands in a backup's header."""
+"""These name the owner. Their rows are not copied: a restored database belongs to the node that restores
+it, and the former owner stands in a backup's header."""
 
 STAMP_TABLE: Final = "alembic_version"
 """The revision; written by the migrations that make the tables."""
@@ -59,13 +62,9 @@ class Table(Record):
     columns: tuple[Column, ...]
     rows: int
 
-    @property
-    def kinds(self) -> tuple[str, ...]:
-        return tuple(column.kind for column in self.columns)
-
 
 class Owner(Record):
-    """Whose a database is: a node's (its ID) or a cluster's (the SHA-256 of its authority's key)."""
+    """The owner of a database: a node (its ID) or a cluster (the SHA-256 of its authority's key)."""
 
     kind: str
     """``node`` or ``cluster``."""
@@ -79,15 +78,15 @@ Row = Sequence[Any]
 
 
 class Report(Protocol):
-    """Told how far it is, at every batch; it must be quick."""
+    """Receives the progress at every batch; it must be quick."""
 
-    def __call__(self, step: str, rows: int, total: int, size: int, /) -> None:
+    def __call__(self, step: str, rows: int = 0, total: int = 0, size: int = 0, /) -> None:
         """*step*: what is being done; *rows* of *total* are; *size*: bytes written or read."""
         ...
 
 
 class Snapshot(Protocol):
-    """A database as it was at one moment. Whoever opened it calls :meth:`close`."""
+    """A database as it was at one moment. Its opener calls :meth:`close`."""
 
     place: str
     """For messages."""
@@ -109,10 +108,9 @@ class Destination(Protocol):
     """A database that is being filled. Nothing of it is seen by anybody until it is committed."""
 
     place: str
-    engine: str
 
-    def prepare(self, revision: str) -> dict[str, Table]:
-        """Make the empty tables of *revision*; by name."""
+    def prepare(self) -> tuple[Table, ...]:
+        """The empty tables, of the snapshot's revision."""
         ...
 
     def load(self, table: Table, rows: Iterable[Row]) -> None:
@@ -120,7 +118,7 @@ class Destination(Protocol):
         ...
 
     def rows(self, table: Table) -> Iterator[Row]:
-        """What was added, in the columns of *table*."""
+        """The rows that were added, in the columns of *table*."""
         ...
 
 
@@ -145,12 +143,6 @@ class Sum:
         hashed = hashlib.blake2b(data, digest_size=16).digest()
         self.rows += 1
         self.value = (self.value + int.from_bytes(hashed, "big")) % _MODULUS
-
-    def over(self, rows: Iterable[Row]) -> Iterator[Row]:
-        """*rows*, each added on its way."""
-        for row in rows:
-            self.add(row)
-            yield row
 
     @property
     def text(self) -> str:
@@ -202,3 +194,27 @@ def quoted(name: str) -> str:
 
 def column_list(table: Table) -> str:
     return ", ".join(quoted(column.name) for column in table.columns)
+
+
+@contextmanager
+def read_errors(path: Path) -> Iterator[None]:
+    """Map an OSError in the block, which reads a file that the operator named."""
+    try:
+        yield
+    except OSError as error:
+        raise DatabaseUnavailableError(
+            f"cannot read {path}",
+            why=error.strerror or type(error).__name__,
+            remedy="name a file that is there and that you may read",
+        ) from error
+
+
+def describe(snapshot: Snapshot) -> dict[str, Any]:
+    """The fields that the commands' documents have about a database or a backup."""
+    return {
+        "engine": snapshot.engine,
+        "revision": snapshot.revision,
+        "owner": None if snapshot.owner is None else str(snapshot.owner),
+        "rows": sum(table.rows for table in snapshot.tables),
+        "tables": [{"table": table.name, "rows": table.rows} for table in snapshot.tables],
+    }

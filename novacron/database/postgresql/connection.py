@@ -1,7 +1,7 @@
 """One libpq connection, awaited on Trio: statements go out together, answers come back in order.
 
 The connection is in libpq's pipeline mode all its life, so that whatever belongs together (a setting,
-``BEGIN``, the statement, its preparation) is one round trip. Waiting is Trio's, on the socket; there
+the statement, its preparation) is one round trip. Waiting is Trio's, on the socket; there
 is no thread. libpq's pages on its pipeline mode and on asynchronous commands document these calls;
 psycopg offers them as ``psycopg.pq``. psycopg's own connections in worker threads do half as many reads
 a second, and its ``AsyncConnection`` waits on asyncio.
@@ -33,14 +33,13 @@ from novacron.database.postgresql.exchange import (
     Expected,
     Key,
     LostError,
+    Mode,
     OverdueError,
     Step,
 )
-from novacron.database.postgresql.lineage import Lineage
-from novacron.database.postgresql.mode import Mode
-from novacron.database.postgresql.parameters import Bound
+from novacron.database.postgresql.parameters import CONTEXT, Bound
 from novacron.database.postgresql.target import Endpoint
-from novacron.database.postgresql.values import CONTEXT
+from novacron.database.postgresql.timeline import Timeline
 from novacron.database.store import DatabaseMisuseError
 
 CANCEL_GRACE = 2.0
@@ -53,7 +52,7 @@ MOST_PREPARED = 200
 CHUNK_ROWS = 512
 """Rows libpq hands over at once, so that one too many is noticed long before the last."""
 
-IDLE, IN_TRANSACTION = pq.TransactionStatus.IDLE, pq.TransactionStatus.INTRANS
+IDLE = pq.TransactionStatus.IDLE
 # Plain numbers: comparing with members of an enumeration takes several times as long.
 _BAD = int(pq.ConnStatus.BAD)
 _TUPLES, _CHUNK = int(pq.ExecStatus.TUPLES_OK), int(pq.ExecStatus.TUPLES_CHUNK)
@@ -67,20 +66,19 @@ _FAILURES = (int(pq.ExecStatus.FATAL_ERROR), int(pq.ExecStatus.NONFATAL_ERROR))
 
 class Connection:
     """An open connection; made by :func:`novacron.database.postgresql.dial.dial`. Used by one task
-    at a time. Whoever holds it calls :meth:`close`."""
+    at a time. Its holder calls :meth:`close`."""
 
     def __init__(self, raw: pq.abc.PGconn, endpoint: Endpoint, pinned: Mapping[str, str]) -> None:
         """*pinned*: the settings that the session was begun with."""
         self.pinned = pinned
         self.endpoint = endpoint
         self.where = endpoint.address
-        self.pid = raw.backend_pid
         self.mode: Mode | None = None
         """What the session was last set to, as far as it is known."""
         self.busy_since: float | None = None
         """Trio's time of the last sign of life while something is under way."""
         self.idle_since = 0.0
-        self.lineage: Lineage | None = None
+        self.timeline: Timeline | None = None
         self._raw = raw
         self._descriptor = raw.socket
         self._poll = select.poll()
@@ -107,7 +105,7 @@ class Connection:
 
     @property
     def status(self) -> int:
-        """Of the transaction, as of the last answer."""
+        """The transaction status as of the last answer."""
         return self._raw.transaction_status
 
     def looks_alive(self) -> bool:
@@ -193,7 +191,7 @@ class Connection:
         assert error is not None
         if is_fatal(error):
             self.close()
-            raise LostError("the server ended the session", error)
+            raise LostError("the server ended the session")
         if sqlstate(error) in STALE_STATEMENT and self._prepared:
             # The next use prepares anew, under another name. What made the server forget them
             # (DISCARD ALL) undid the session's mode too.
@@ -209,9 +207,8 @@ class Connection:
                 self._send_settings(mode)
             for step in steps:
                 self._send_one(step)
-                if step.sync:
-                    raw.pipeline_sync()
-                    self._expected.append(Expected(-1))
+                raw.pipeline_sync()
+                self._expected.append(Expected(-1))
         except DriverError as error:
             self.close()
             raise LostError(str(error), sent=False) from error
@@ -229,7 +226,8 @@ class Connection:
         raw, bound = self._raw, step.bound
         expected = Expected(step.rows, step.first)
         expected.optional = step.optional
-        if bound.oids or step.rows:
+        # Not an optional step: a failed preparation would leave it without any answer.
+        if (bound.oids or step.rows) and not step.optional:
             key = (bound.sql, bound.oids)
             name = self._prepared.get(key)
             if name is None:
@@ -298,6 +296,7 @@ class Connection:
                     # What comes after a failure has no rows, and takes no mode.
                     if head.rows > 0 and raw.pipeline_status != _FAILED:
                         raw.set_chunked_rows_mode(min(head.rows + 1, CHUNK_ROWS))
+                # get_result() would wait in C, and with it the whole process.
                 while raw.is_busy():
                     await trio.lowlevel.wait_readable(self._descriptor)
                     raw.consume_input()
@@ -337,14 +336,15 @@ class Connection:
                     answer.rows += rows
                 answer.overflow = count > room and not head.first
             if status == _TUPLES:
-                self._note_tag(result, answer)
+                self._count_changes(result, answer)
         elif status == _OK:
             if head.key is None:
-                self._note_tag(result, answer)
+                self._count_changes(result, answer)
             else:
                 self._prepared[head.key] = head.name
                 self._uses.pop(head.key, None)
         elif head.optional and status in _FAILURES and not is_fatal(result):
+            answer.refused[len(answer.rows)] = result
             answer.rows.append(())
         elif status != _ABORTED and answer.error is None:
             answer.error = result
@@ -353,7 +353,7 @@ class Connection:
                 raise DatabaseMisuseError(
                     "a statement speaks another protocol",
                     why="COPY was sent as a plain statement",
-                    remedy="insert rows with execute_many",
+                    remedy="use INSERT or SELECT",
                 )
 
     def _note_warning(self, result: pq.abc.PGresult) -> None:
@@ -361,28 +361,14 @@ class Connection:
         if says_unreplicated(result):
             self._answer.unreplicated = True
 
-    def _note_tag(self, result: pq.abc.PGresult, answer: Answer) -> None:
-        answer.tag = tag = result.command_status or b""
-        if tag.startswith(_CHANGES):
+    def _count_changes(self, result: pq.abc.PGresult, answer: Answer) -> None:
+        if (result.command_status or b"").startswith(_CHANGES):
             answer.changed += result.command_tuples or 0
 
     def _lose(self, why: str, cause: BaseException | None = None) -> None:
-        """Close, and raise with what the server may have said last."""
-        last = self._answer.error
-        if not self._closed:
-            with contextlib.suppress(DriverError):
-                # What has come already, and no more: otherwise libpq would wait, and with it the
-                # whole process.
-                while not self._raw.is_busy():
-                    result = self._raw.get_result()
-                    if result is None:
-                        break
-                    if result.status == pq.ExecStatus.FATAL_ERROR and sqlstate(result):
-                        last = result
-                        break
         self._expected.clear()
         self.close()
-        raise LostError(why, last) from cause
+        raise LostError(why) from cause
 
     # --- Interruption ----------------------------------------------------------------------------
 

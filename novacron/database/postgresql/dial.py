@@ -1,4 +1,4 @@
-"""Opening a connection: look up the name, log in, and see whether the server takes changes.
+"""Opens a connection: resolves the name, logs in, and checks that the server is the primary.
 
 libpq looks names up in a way that blocks, so that is done before. The secrets are read anew each
 time: a password that was rotated is used from the next connection on.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 import ssl
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import trio
 from psycopg import Error as DriverError
@@ -20,19 +20,22 @@ from novacron.database.postgresql.errors import (
     NO_NAME,
     away,
     map_failed_login,
+    map_result,
+    pooled,
     read_only,
-    wrong_encoding,
 )
-from novacron.database.postgresql.exchange import LostError, OverdueError
-from novacron.database.postgresql.login import first_steps, take_answer
-from novacron.database.postgresql.mode import Mode
+from novacron.database.postgresql.exchange import LostError, Mode, OverdueError, Step
+from novacron.database.postgresql.parameters import Bound
 from novacron.database.postgresql.target import Endpoint, Target, conninfo, milliseconds
+from novacron.database.postgresql.timeline import TIMELINE, read_timeline
 from novacron.database.store import (
     DatabaseAwayError,
     DatabaseReadOnlyError,
     DatabaseStaleError,
     DatabaseTlsError,
     DatabaseUnavailableError,
+    Row,
+    closed_on_error,
 )
 from novacron.errors import DatabaseError, NovaCronError
 
@@ -61,11 +64,10 @@ async def dial(
     A server that this node knows to be replaced is none of them.
 
     Args:
-      look: whether to ask the session about itself, which is a round trip; without it the caller does,
-        with the first that it asks.
+      look: whether to call :func:`identify`, which is a round trip; without it the caller does.
 
     Raises:
-      DatabaseStaleError: a server takes changes, and is not to.
+      DatabaseStaleError: a server takes changes although it was replaced.
       DatabaseReadOnlyError: servers were reached, and all of them are standbys or read-only.
       DatabaseError: of the first server that had another reason, or of the first, where none was
         reached; see :mod:`novacron.database.store`.
@@ -121,17 +123,17 @@ async def _dial_any(target: Target, endpoints: Sequence[Endpoint], look: bool) -
 
 async def _keep_newest(found: dict[Endpoint, Connection], seconds: float) -> None:
     for endpoint, connection in list(found.items()):
-        if connection.lineage is None:
+        if connection.timeline is None:
             try:
-                await _look(connection, seconds)
+                await identify(connection, seconds)
             except DatabaseError:
                 if len(found) == 1:
                     raise
                 found.pop(endpoint).close()
-    lineages = [connection.lineage for connection in found.values()]
+    timelines = [connection.timeline for connection in found.values()]
     for endpoint, connection in list(found.items()):
-        lineage = connection.lineage
-        if lineage is not None and any(lineage.is_older(other) for other in lineages):
+        timeline = connection.timeline
+        if timeline is not None and any(timeline.is_older(other) for other in timelines):
             found.pop(endpoint).close()
 
 
@@ -144,8 +146,7 @@ def _choose(failures: list[NovaCronError], target: Target) -> NovaCronError:
             if isinstance(failure, kinds) is wanted:
                 return _beside_others(failure, failures)
     if all(isinstance(each, DatabaseAwayError) for each in failures):
-        names = ", ".join(endpoint.address for endpoint in target.endpoints)
-        return away(names, "; ".join(each.why for each in failures))
+        return away(target.addresses, "; ".join(each.why for each in failures))
     return failures[0]
 
 
@@ -166,35 +167,66 @@ async def dial_one(target: Target, endpoint: Endpoint, *, look: bool = True) -> 
     """Connect to this server; *look* as for :func:`dial`.
 
     Raises:
-      DatabaseStaleError: it takes changes, and is not to.
+      DatabaseStaleError: it takes changes although it was replaced.
       DatabaseError, SecretReferenceError: as :func:`dial`.
     """
     connection = await _dial_one(target, endpoint)
     if look:
-        try:
-            await _look(connection, target.settings.connect_timeout)
-            target.lineages.check(connection.lineage, connection.where)
-        except BaseException:
-            connection.close()
-            raise
+        with closed_on_error(connection):
+            await identify(connection, target.settings.connect_timeout)
+            target.timelines.check(connection.timeline, connection.where)
     return connection
 
 
-async def _look(connection: Connection, seconds: float) -> None:
-    """Ask the session about itself.
+async def identify(connection: Connection, seconds: float, *more: str) -> Callable[[str], Row]:
+    """Check the settings of a new session, and set :attr:`Connection.timeline`.
+
+    *more* queries of one row each go in the same round trip. The function returned gives the row of
+    any of them, or raises its error.
 
     Raises:
       DatabaseAwayError: the connection was lost, or *seconds* passed.
-      DatabaseError: as :func:`take_answer`.
+      DatabaseUnavailableError: a setting did not arrive.
     """
     where = connection.where
+    queries = [TIMELINE, settings_query(connection.pinned), *more]
+    steps = [Step(Bound(sql.encode()), 1, first=True, optional=True) for sql in queries]
+    deadline = trio.current_time() + seconds
     try:
-        answer = await connection.exchange(first_steps(connection), trio.current_time() + seconds)
+        answer = await connection.exchange(steps, deadline)
+        # An optional step that was interrupted raises nothing by itself.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if answer.refused and trio.current_time() >= deadline:
+            raise OverdueError
     except OverdueError:
         raise away(where, f"it did not answer within {seconds:g} s") from None
     except LostError as error:
         raise away(where, error.why) from error
-    take_answer(connection, answer, seconds)
+
+    def row(sql: str) -> Row:
+        index = queries.index(sql)
+        if index in answer.refused:
+            raise map_result(answer.refused[index], where, reading=True, within=seconds)
+        return answer.rows[index]
+
+    check_settings(connection.pinned, row, where)
+    connection.timeline = read_timeline(answer.rows[0])
+    return row
+
+
+def settings_query(pinned: Mapping[str, str]) -> str:
+    return "SELECT " + ", ".join(f"current_setting('{name}')" for name in pinned)
+
+
+def check_settings(pinned: Mapping[str, str], row: Callable[[str], Row], where: str) -> None:
+    """Refuse a pooler: it drops settings, or hands the next statement to a session that has others.
+    The settings that a server reports unasked prove nothing: PgBouncer passes exactly these on."""
+    for (name, wanted), value in zip(pinned.items(), row(settings_query(pinned)), strict=True):
+        if value != wanted:
+            raise pooled(
+                where,
+                f"it drops the settings that a connection begins with: {name} is {value}, not {wanted}",
+            )
 
 
 async def _dial_one(target: Target, endpoint: Endpoint) -> Connection:
@@ -257,15 +289,12 @@ async def _open(target: Target, endpoint: Endpoint, address: str | None) -> Conn
             trio.lowlevel.notify_closing(descriptor)
         raw.finish()
         raise
-    try:
-        _check_server(connection, target.settings.name)
-    except BaseException:
-        connection.close()
-        raise
+    with closed_on_error(connection):
+        _check_server(connection, target)
     return connection
 
 
-def _check_server(connection: Connection, name: str) -> None:
+def _check_server(connection: Connection, target: Target) -> None:
     where = connection.where
     if connection.version < OLDEST_SERVER:
         raise DatabaseUnavailableError(
@@ -275,13 +304,24 @@ def _check_server(connection: Connection, name: str) -> None:
             remedy="upgrade the server",
             key="database.postgresql.hosts",
         )
-    unfit = wrong_encoding(where, name, connection.parameter("server_encoding"))
-    if unfit is not None:
-        raise unfit
-    if connection.parameter("in_hot_standby") == "on":
-        raise read_only(where, "it is a standby that follows another server")
+    check_primary(connection.parameter, where, target)
     if connection.parameter("default_transaction_read_only") == "on":
         raise read_only(where, "its default_transaction_read_only is on")
+
+
+def check_primary(parameter: Callable[[str], str | None], where: str, target: Target) -> None:
+    """Refuse a standby, and a database that cannot store every text, by what the server reports."""
+    encoding = parameter("server_encoding")
+    if encoding not in ("UTF8", "SQL_ASCII"):
+        raise DatabaseUnavailableError(
+            f"the database {target.settings.name} at {where} cannot keep every text",
+            why=f"its encoding is {encoding}",
+            remedy="make one with ENCODING 'UTF8' TEMPLATE template0, and copy what is in this one by a "
+            "backup",
+            key="database.postgresql.name",
+        )
+    if parameter("in_hot_standby") == "on":
+        raise read_only(where, "it is a standby that follows another server")
 
 
 async def _explain(
@@ -298,13 +338,13 @@ async def _explain(
     if isinstance(error, DatabaseTlsError) and address is not None:
         why = ""
         with trio.move_on_after(target.settings.connect_timeout / 2):
-            why = await _what_is_wrong(target, endpoint, address)
+            why = await _diagnose_tls(target, endpoint, address)
         if why:
             return DatabaseTlsError(error.what, why=why, remedy=error.remedy, key=error.key)
     return error
 
 
-async def _what_is_wrong(target: Target, endpoint: Endpoint, address: str) -> str:
+async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str:
     """What is wrong with the server's certificate, or nothing."""
     settings = target.settings
     try:

@@ -1,4 +1,4 @@
-"""What PostgreSQL answers, mapped once onto the taxonomy.
+"""PostgreSQL's errors, mapped once onto NovaCron's.
 
 SQLSTATE codes: https://www.postgresql.org/docs/15/errcodes-appendix.html. No message repeats a
 parameter's value: values may be secrets. So of what the server says only the primary text is
@@ -23,15 +23,15 @@ from novacron.database.store import (
     DatabaseTlsError,
     DatabaseTransientError,
     DatabaseUnavailableError,
+    bad_statement,
 )
 from novacron.errors import DatabaseError
 
 SERIALIZATION_FAILURE, DEADLOCK = "40001", "40P01"
 READ_ONLY = "25006"
 CANCELLED = "57014"
-UNDEFINED_TABLE = "42P01"
 STALE_STATEMENT = frozenset(("0A000", "26000"))
-"""Of what was prepared: its tables have changed, or the server knows it no more."""
+"""A prepared statement's tables have changed, or the server has forgotten it."""
 TOO_MANY_CONNECTIONS = "53300"
 WARNING = "01000"
 
@@ -43,17 +43,9 @@ _QUOTED = ("22", "P0", "XX", "HV", "39", "38")
 """Classes whose primary text may hold data: conversions, RAISE, extensions."""
 
 
-class ConflictingTransactionsError(DatabaseTransientError):
-    """Another transaction wanted the same at the same time. Nothing of this one was kept."""
-
-
-class SchemaChangedError(DatabaseTransientError):
-    """A migration changed a table below a prepared statement, or the server knows it no more.
-    Nothing was done."""
-
-
-class ConnectionLostError(DatabaseTransientError):
-    """The connection broke. Nothing of what was not committed is kept."""
+class RepeatableError(DatabaseTransientError):
+    """Nothing was changed, so the store repeats the statement: it met another transaction, a
+    migration changed its tables, or the connection broke before a commit was sent."""
 
 
 def sqlstate(result: pq.abc.PGresult) -> str:
@@ -76,24 +68,16 @@ def says_unreplicated(result: pq.abc.PGresult) -> bool:
     return severity == b"WARNING" and sqlstate(result) == WARNING
 
 
-def conflict(why: str) -> ConflictingTransactionsError:
-    return ConflictingTransactionsError(
-        "the transaction conflicts with another one",
-        why=why,
-        remedy="repeat it from the start; Store.run does",
-    )
-
-
-def schema_changed() -> SchemaChangedError:
-    return SchemaChangedError(
+def schema_changed() -> RepeatableError:
+    return RepeatableError(
         "the schema changed while a statement ran",
         why="its tables are not what they were when it was prepared",
         remedy="repeat it",
     )
 
 
-def lost(where: str, why: str = "") -> ConnectionLostError:
-    return ConnectionLostError(
+def lost(where: str, why: str = "") -> RepeatableError:
+    return RepeatableError(
         f"the connection to PostgreSQL at {where} was lost",
         why=why or "the server or the way to it went away",
         remedy="repeat what was not committed",
@@ -159,19 +143,6 @@ def pooled(where: str, why: str) -> DatabaseUnavailableError:
     )
 
 
-def wrong_encoding(where: str, name: str, encoding: str) -> DatabaseUnavailableError | None:
-    """None where every text fits into a database of *encoding*."""
-    if encoding in ("UTF8", "SQL_ASCII"):
-        return None
-    return DatabaseUnavailableError(
-        f"the database {name} at {where} cannot keep every text",
-        why=f"its encoding is {encoding}",
-        remedy="make one with ENCODING 'UTF8' TEMPLATE template0, and copy what is in this one by a "
-        "backup",
-        key="database.postgresql.name",
-    )
-
-
 def timed_out(seconds: float) -> DatabaseLimitError:
     return DatabaseLimitError(
         "a statement took too long",
@@ -194,7 +165,9 @@ def map_result(
     why = _why(result, code)
     kind = code[:2]
     if code in (SERIALIZATION_FAILURE, DEADLOCK):
-        return conflict(why)
+        return RepeatableError(
+            "the transaction conflicts with another one", why=why, remedy="repeat it"
+        )
     if code in _ENDING or kind == "08" or is_fatal(result):
         return lost(where, why)
     if code == READ_ONLY:
@@ -214,7 +187,7 @@ def map_result(
         error = DatabaseConflictError if code in _CONFLICTS else DatabaseInvalidError
         return error("the database refused a change", why=why)
     if code == "55P03":
-        return DatabaseLimitError("a lock was not to be had in time", why=why)
+        return DatabaseLimitError("a lock was not granted in time", why=why)
     return _map_condition(code, why, where)
 
 
@@ -222,11 +195,11 @@ def _map_condition(code: str, why: str, where: str) -> DatabaseError:
     kind = code[:2]
     if code == TOO_MANY_CONNECTIONS:
         return too_many(where, why)
-    if code == "53100" or code == "53200":
-        if code == "53200":
-            return DatabaseLimitError(
-                "PostgreSQL has not enough memory for a statement", why=why, remedy="send less"
-            )
+    if code == "53200":
+        return DatabaseLimitError(
+            "PostgreSQL has not enough memory for a statement", why=why, remedy="send less"
+        )
+    if code == "53100":
         return DatabaseFullError(
             f"PostgreSQL at {where} has no space left",
             why=why,
@@ -265,7 +238,7 @@ def _map_condition(code: str, why: str, where: str) -> DatabaseError:
         )
     if kind == "54":
         return DatabaseLimitError("a value or a result is too large for the database", why=why)
-    return DatabaseInvalidError("the database refused a statement", why=why, remedy=_DEFECT)
+    return bad_statement(why)
 
 
 def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -> DatabaseError:

@@ -1,4 +1,4 @@
-"""What is asked of PostgreSQL in one exchange, and what comes of it."""
+"""The parts of one round trip to PostgreSQL: session mode, statements, and their answer."""
 
 from __future__ import annotations
 
@@ -6,20 +6,18 @@ from psycopg import pq
 
 from novacron.database.postgresql.parameters import Bound
 from novacron.database.store import Row
+from novacron.record import Record
 
 Key = tuple[bytes, tuple[int, ...]]
-"""What a prepared statement is known by: its text and the types of its parameters."""
+"""Identifies a prepared statement: its text and the types of its parameters."""
 
 
 class LostError(Exception):
-    """The connection broke while something was under way. *result* is the server's last word."""
+    """The connection broke while something was under way."""
 
-    def __init__(
-        self, why: str, result: pq.abc.PGresult | None = None, *, sent: bool = True
-    ) -> None:
+    def __init__(self, why: str, *, sent: bool = True) -> None:
         super().__init__(why)
         self.why = why
-        self.result = result
         self.sent = sent
         """Whether anything of it may have reached the server."""
 
@@ -28,43 +26,57 @@ class OverdueError(Exception):
     """The deadline passed; the server has let go of the statement, and nothing was done."""
 
 
+class Mode(Record):
+    """Settings of a session, sent with the first statement that needs them."""
+
+    writing: bool
+    statement_timeout: int
+    """Milliseconds."""
+
+    def differences(self, present: Mode | None) -> list[bytes]:
+        """The statements for a session that is in the mode *present*."""
+        found = []
+        if present is None or present.writing != self.writing:
+            found.append(_WRITING if self.writing else _READING)
+        if present is None or present.statement_timeout != self.statement_timeout:
+            found.append(b"SET statement_timeout = %d" % self.statement_timeout)
+        return found
+
+
+_READING = b"SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY"
+
+_WRITING = b"SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ WRITE"
+
+
 class Step:
     """One statement of an exchange."""
 
-    __slots__ = ("bound", "first", "optional", "rows", "sync")
+    __slots__ = ("bound", "first", "optional", "rows")
 
     def __init__(
-        self,
-        bound: Bound,
-        rows: int = 0,
-        *,
-        first: bool = False,
-        sync: bool = True,
-        optional: bool = False,
+        self, bound: Bound, rows: int = 0, *, first: bool = False, optional: bool = False
     ) -> None:
         self.bound = bound
         self.rows = rows
         """Rows that are kept; one more is noticed."""
         self.first = first
         """Whether more than :attr:`rows` are no failure."""
-        self.sync = sync
-        """Whether a failure up to here leaves what comes after it untouched."""
         self.optional = optional
         """Whether the server may refuse it; then there is an empty row."""
 
 
 class Answer:
-    """What became of the statements of one exchange."""
+    """The outcome of the statements of one exchange."""
 
-    __slots__ = ("changed", "error", "overflow", "rows", "stale", "tag", "unreplicated")
+    __slots__ = ("changed", "error", "overflow", "refused", "rows", "stale", "unreplicated")
 
     def __init__(self) -> None:
         self.rows: list[Row] = []
-        """Of all steps that wanted any, in order."""
+        """The rows of all steps, in order."""
         self.overflow = False
         self.changed = 0
-        self.tag = b""
-        """The command tag of the last statement that ended well."""
+        self.refused: dict[int, pq.abc.PGresult] = {}
+        """The failures of optional steps, by the index of their empty row."""
         self.error: pq.abc.PGresult | None = None
         """The first failure."""
         self.stale = False

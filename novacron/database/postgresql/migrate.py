@@ -1,123 +1,94 @@
-"""Brings a PostgreSQL database to the newest schema: one node of all, in one transaction.
+"""Migrates a PostgreSQL database, for the boot and for the commands. All functions block.
 
-Runs in a worker thread on a connection of its own, which is the ordinary, blocking kind: Alembic
-brings SQLAlchemy, and that wants one. Imported only where a migration is pending.
+One process migrates at a time, in one transaction: a kill leaves the old schema or the new.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import partial
 
-import psycopg
-from psycopg import pq
-
-from novacron.database.migrate import run_migrations
-from novacron.database.postgresql.errors import lost, map_failed_login, map_result
-from novacron.database.postgresql.schema import LOCK_KEY
-from novacron.database.postgresql.session import Watch, ask
-from novacron.database.postgresql.target import Endpoint, Target, conninfo
-from novacron.database.schema import seal
+from novacron.database.postgresql.schema import check_authority, read_authority, read_revision
+from novacron.database.postgresql.session import Session
+from novacron.database.schema import revisions, seal
 from novacron.database.store import DatabaseLimitError
-from novacron.errors import DatabaseError
+
+LOCK_KEY = int.from_bytes(b"NOVACRON", "big")
+"""The advisory lock that the migrating process holds. An administrator who changes the schema by hand
+may hold it meanwhile: 5642823696420851534."""
 
 LOOK_SECONDS = 0.25
 """Between two attempts to get the lock. Waiting in the server would be quicker by half of that, and
 could neither be cancelled nor reported."""
 
 
-def upgrade(
-    target: Target,
-    endpoint: Endpoint,
-    authority: str,
-    *,
-    revision: str = "head",
-    progress: Callable[[str], None] | None = None,
-) -> None:
-    """Run what is pending, and note whose database it is where that is not noted. Blocks.
-
-    Nodes that do this at once do it one after the other; who comes later finds it done. Killed at
-    any moment, everything is as it was before, or done.
+class SchemaChange:
+    """Begins a transaction on *session* that holds the lock. The caller commits it.
 
     Args:
-      endpoint: the server to do it on.
-      authority: of the cluster that claims the database.
-      revision: where to stop; from 0003 on there is an owner to note.
-      progress: called now and then with what is going on; may raise to give up.
+      progress: called now and then during the wait for the lock; may raise to give up.
 
     Raises:
-      DatabaseLimitError: another node held the lock longer than
-        ``database.postgresql.migrate_timeout``.
-      DatabaseError: mapped from PostgreSQL; nothing was changed.
+      DatabaseLimitError: another process held the lock for ``database.postgresql.migrate_timeout``.
     """
-    parameters = target.parameters(endpoint, None)
-    parameters["connect_timeout"] = str(max(2, round(target.settings.connect_timeout)))
-    try:
-        connection = psycopg.connect(conninfo(parameters).decode("utf-8", "surrogateescape"))
-    except psycopg.Error as error:
-        raise map_failed_login(
-            str(error), endpoint.address, user=target.settings.user, used_password=False
-        ) from error
-    # A migration takes what it takes. What it must not do is wait for a server that is gone: nothing
-    # could end this thread then, not even the boot's own deadline.
-    watch = Watch(connection, partial(ask, target, endpoint), target.settings.connect_timeout)
-    try:
-        with watch:
-            connection.autocommit = True
-            _wait_for_lock(connection, target, endpoint, progress)
-            # Nor for a forgotten transaction.
-            connection.execute("SET statement_timeout = 0")
-            connection.execute("SET lock_timeout = '30s'")
-            connection.autocommit = False
-            run_migrations("postgresql+psycopg://", lambda: connection, revision, keep=True)
-            _claim(connection, authority)
-    except psycopg.Error as error:
-        raise watch.failure or map_driver_error(error, endpoint) from error
-    finally:
-        # The server lets go of the lock with the session.
-        connection.close()
-        watch.close()
+
+    def __init__(self, session: Session, progress: Callable[[str], None]) -> None:
+        from novacron.database.migrate import Migrator
+
+        self.session = session
+        with session.guarded():
+            self._migrator = Migrator("postgresql+psycopg", session.raw)
+        session.begin("ISOLATION LEVEL READ COMMITTED, READ WRITE")
+        seconds = session.target.settings.migrate_timeout
+        give_up = time.monotonic() + seconds
+        while not session.one("SELECT pg_try_advisory_xact_lock(%s)", (LOCK_KEY,)):
+            if time.monotonic() > give_up:
+                raise DatabaseLimitError(
+                    f"the schema of the database at {session.where} is locked",
+                    why=f"a node or a command has been changing it for {seconds:g} s",
+                    remedy="wait for it; if it is gone, end its session: SELECT pid FROM pg_locks "
+                    "WHERE locktype = 'advisory'",
+                    key="database.postgresql.migrate_timeout",
+                )
+            progress("waiting for another node or command that is migrating the database")
+            time.sleep(LOOK_SECONDS)
+
+    def upgrade(self, revision: str = "head") -> None:
+        with self.session.guarded():
+            self._migrator.upgrade(revision)
+
+    def claim(self, authority: str) -> None:
+        """Make the database that of *authority*'s cluster, unless it has an owner."""
+        created = time.time()
+        self.session.execute(
+            "INSERT INTO cluster_identity (slot, authority, created, seal) VALUES (1, %s, %s, %s)"
+            " ON CONFLICT DO NOTHING",
+            (authority, created, seal(authority, created)),
+        )
 
 
-def _wait_for_lock(
-    connection: psycopg.Connection[tuple[object, ...]],
-    target: Target,
-    endpoint: Endpoint,
-    progress: Callable[[str], None] | None,
-) -> None:
-    seconds = target.settings.migrate_timeout
-    give_up = time.monotonic() + seconds
-    while True:
-        row = connection.execute("SELECT pg_try_advisory_lock(%s)", (LOCK_KEY,)).fetchone()
-        if row == (True,):
-            return
-        if time.monotonic() > give_up:
-            raise DatabaseLimitError(
-                f"the database at {endpoint.address} could not be migrated",
-                why=f"another node has been at it for {seconds:g} s",
-                remedy="look at what that node is doing; if it is gone, end its session: SELECT "
-                "pid FROM pg_locks WHERE locktype = 'advisory'",
-                key="database.postgresql.migrate_timeout",
-            )
-        if progress is not None:
-            progress("waiting for another node that is migrating the database")
-        time.sleep(LOOK_SECONDS)
+def migrate_database(
+    session: Session, ours: tuple[str, ...], progress: Callable[[str], None], lock_timeout: float
+) -> str | None:
+    """Run the pending migrations and claim the database for ``ours[0]``; the revision it had before.
 
+    Args:
+      ours: this cluster's name, then the authorities it has now or had once.
+      lock_timeout: seconds to wait for a table that a forgotten transaction holds.
 
-def _claim(connection: psycopg.Connection[tuple[object, ...]], authority: str) -> None:
-    created = time.time()
-    connection.execute(
-        "INSERT INTO cluster_identity (slot, authority, created, seal) VALUES (1, %s, %s, %s)"
-        " ON CONFLICT DO NOTHING",
-        (authority, created, seal(authority, created)),
-    )
-    connection.commit()
-
-
-def map_driver_error(error: BaseException, endpoint: Endpoint) -> DatabaseError:
-    """The error for what the blocking driver raised."""
-    result = getattr(error, "pgresult", None)
-    if result is not None and result.status == pq.ExecStatus.FATAL_ERROR:
-        return map_result(result, endpoint.address, reading=False, within=0.0)
-    return lost(endpoint.address, str(error))
+    Raises:
+      DatabaseError: it is not this cluster's, or a step failed; nothing was changed.
+    """
+    place = f"the database at {session.where}"
+    change = SchemaChange(session, progress)
+    session.limit_lock_waits(lock_timeout)
+    # A process that freezes here must not hold the lock for ever.
+    idle = "idle_in_transaction_session_timeout"
+    session.execute(f"SET LOCAL {idle} = '{session.target.pinned[idle]}'")
+    before = read_revision(session.row, place)
+    check_authority(read_authority(session.row, place), ours, place)
+    progress(f"migrating the database from version {before or 'none'} to {revisions()[-1]}")
+    change.upgrade()
+    change.claim(ours[0])
+    session.commit()
+    return before

@@ -1,4 +1,4 @@
-"""Portable statements as PostgreSQL takes them: ``:name`` to ``$1``, and values to wire format.
+"""Translates for PostgreSQL: ``:name`` to ``$1``, and values to and from the wire format.
 
 Every value travels in binary with the type it has in Python, never as text whose type the server
 guesses: ``int`` is ``bigint``, so that arithmetic has 64 bits as in SQLite, and one statement is one
@@ -10,8 +10,13 @@ from __future__ import annotations
 
 import re
 import struct
+from functools import lru_cache
 
-from novacron.database.store import DatabaseInvalidError, Parameters
+from psycopg import adapters
+from psycopg.abc import AdaptContext
+from psycopg.adapt import AdaptersMap, Loader
+
+from novacron.database.store import Parameters, bad_statement
 
 INT8, FLOAT8, TEXT, BYTEA, UNKNOWN = 20, 701, 25, 17, 0
 """Object ids of built-in types (``pg_type.dat``). UNKNOWN lets the server infer the type of NULL."""
@@ -43,16 +48,6 @@ _pack_int = struct.Struct("!q").pack
 _pack_float = struct.Struct("!d").pack
 
 
-class Statement:
-    """A translated text and the names its ``$1``, ``$2``, … stand for."""
-
-    __slots__ = ("names", "sql")
-
-    def __init__(self, sql: bytes, names: tuple[str, ...]) -> None:
-        self.sql = sql
-        self.names = names
-
-
 class Bound:
     """A statement with its values, ready to be sent."""
 
@@ -67,14 +62,9 @@ class Bound:
         self.formats = (1,) * len(values)
 
 
-_cache: dict[str, Statement] = {}
-
-
-def translate(sql: str) -> Statement:
-    """*sql* with numbered parameters. Cached."""
-    found = _cache.get(sql)
-    if found is not None:
-        return found
+@lru_cache(MOST_CACHED)
+def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
+    """*sql* with numbered parameters, and the names that its ``$1``, ``$2``, … stand for."""
     numbers: dict[str, int] = {}
 
     def number(match: re.Match[str]) -> str:
@@ -86,14 +76,10 @@ def translate(sql: str) -> Statement:
     try:
         text = _TOKENS.sub(number, sql).encode()
     except UnicodeEncodeError as error:
-        raise _refused("its text is not Unicode") from error
+        raise bad_statement("its text is not Unicode") from error
     if b"\0" in text:
-        raise _refused("its text holds a zero byte")
-    statement = Statement(text, tuple(numbers))
-    if len(_cache) >= MOST_CACHED:
-        _cache.clear()
-    _cache[sql] = statement
-    return statement
+        raise bad_statement("its text holds a zero byte")
+    return text, tuple(numbers)
 
 
 def bind(sql: str, parameters: Parameters | None) -> Bound:
@@ -103,66 +89,64 @@ def bind(sql: str, parameters: Parameters | None) -> Bound:
       DatabaseInvalidError: a parameter is missing, or its value cannot be stored. No value is in
         the message.
     """
-    statement = translate(sql)
-    names = statement.names
-    if not names:
-        return Bound(statement.sql)
+    text, names = translate(sql)
     given = parameters or {}
     oids: list[int] = []
     values: list[bytes | None] = []
     for name in names:
         try:
-            value = given[name]
+            oid, data = _encode(name, given[name])
         except KeyError:
-            raise _refused(f"the parameter :{name} has no value") from None
-        kind = type(value)
-        try:
-            if kind is int or kind is bool:
-                oids.append(INT8)
-                values.append(_pack_int(value))
-            elif kind is str:
-                data = value.encode()  # type: ignore[union-attr]
-                if len(data) >= _LONGEST:
-                    raise _too_large(name)
-                oids.append(TEXT)
-                values.append(data)
-            elif value is None:
-                oids.append(UNKNOWN)
-                values.append(None)
-            else:
-                oid, data = _other(name, value)
-                oids.append(oid)
-                values.append(data)
+            raise bad_statement(f"the parameter :{name} has no value") from None
         except struct.error:
-            raise _refused(f"the number of :{name} does not fit into 64 bits") from None
+            raise bad_statement(f"the number of :{name} does not fit into 64 bits") from None
         except UnicodeEncodeError:
-            raise _refused(f"the text of :{name} is not Unicode") from None
-    return Bound(statement.sql, tuple(oids), tuple(values))
+            raise bad_statement(f"the text of :{name} is not Unicode") from None
+        if data is not None and len(data) >= _LONGEST:
+            raise bad_statement(f"the value of :{name} is larger than 1 GiB")
+        oids.append(oid)
+        values.append(data)
+    return Bound(text, tuple(oids), tuple(values))
 
 
-def _other(name: str, value: object) -> tuple[int, bytes]:
+def _encode(name: str, value: object) -> tuple[int, bytes | None]:
+    if isinstance(value, int):
+        return INT8, _pack_int(value)
+    if isinstance(value, str):
+        return TEXT, value.encode()
+    if value is None:
+        return UNKNOWN, None
     if isinstance(value, float):
         return FLOAT8, _pack_float(value)
     if isinstance(value, bytes | bytearray | memoryview):
-        data = bytes(value)
-        if len(data) >= _LONGEST:
-            raise _too_large(name)
-        return BYTEA, data
-    # Subclasses, such as an enum that is a str.
-    if isinstance(value, str):
-        return TEXT, str.__str__(value).encode()
-    if isinstance(value, int):
-        return INT8, _pack_int(int(value))
-    raise _refused(f"the parameter :{name} is a {type(value).__name__}")
+        return BYTEA, bytes(value)
+    raise bad_statement(f"the parameter :{name} is a {type(value).__name__}")
 
 
-def _too_large(name: str) -> DatabaseInvalidError:
-    return _refused(f"the value of :{name} is larger than 1 GiB")
+class _Number(Loader):
+    """``numeric``: what a sum of integers is here, and an integer in SQLite."""
+
+    def load(self, data: bytes | bytearray | memoryview) -> int | float:
+        text = bytes(data)
+        return int(text) if text.lstrip(b"-").isdigit() else float(text)
 
 
-def _refused(why: str) -> DatabaseInvalidError:
-    return DatabaseInvalidError(
-        "the database refused a statement",
-        why=why,
-        remedy="this is a defect in NovaCron; report it with this message",
-    )
+class _Truth(Loader):
+    """``boolean``: the seam's are 0 and 1."""
+
+    def load(self, data: bytes | bytearray | memoryview) -> int:
+        return int(bytes(data) == b"t")
+
+
+class _Context:
+    """The driver's loaders, with these two."""
+
+    def __init__(self) -> None:
+        self.adapters = AdaptersMap(adapters)
+        self.adapters.register_loader("numeric", _Number)
+        self.adapters.register_loader("bool", _Truth)
+        self.connection = None
+
+
+CONTEXT: AdaptContext = _Context()
+"""For a :class:`psycopg.adapt.Transformer`."""

@@ -1,4 +1,4 @@
-"""One connection to PostgreSQL for an operator's command: blocking, and never for ever.
+"""A blocking connection to PostgreSQL, for commands and migrations, that gives up on a dead server.
 
 A command may run statements that take long for good reason, so no time limit fits them all. What
 must not happen is to wait for a server that is gone. So where nothing has come for a while, a second
@@ -15,12 +15,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
-from types import TracebackType
 from typing import Any, Final, Self
 
 import psycopg
+import trio
 
+from novacron.database.postgresql.dial import check_primary, check_settings, dial
 from novacron.database.postgresql.errors import (
     NO_NAME,
     away,
@@ -29,17 +29,22 @@ from novacron.database.postgresql.errors import (
     map_failed_login,
     map_result,
     outcome_unknown,
-    read_only,
-    wrong_encoding,
 )
-from novacron.database.postgresql.lineage import LINEAGE, Lineage, read_lineage
-from novacron.database.postgresql.login import asking, check
-from novacron.database.postgresql.target import Endpoint, Target, conninfo, duration, options
+from novacron.database.postgresql.target import (
+    Endpoint,
+    Target,
+    conninfo,
+    duration,
+    milliseconds,
+    options,
+)
+from novacron.database.postgresql.timeline import TIMELINE, Timeline, read_timeline
 from novacron.database.store import (
     DatabaseAwayError,
     DatabaseInvalidError,
     DatabaseReadOnlyError,
     DatabaseTlsError,
+    closed_on_error,
 )
 from novacron.errors import DatabaseError
 
@@ -53,35 +58,20 @@ class Session:
     Use it in ``with``: it is closed at the end, and what was not committed is undone.
     """
 
-    def __init__(
-        self,
-        raw: psycopg.Connection[Any],
-        endpoint: Endpoint,
-        probe: Callable[[], None],
-        silence: float,
-    ) -> None:
-        """
-        Args:
-          probe: raises :class:`DatabaseAwayError` if the server does not answer.
-          silence: seconds without a sign of life after which it is asked.
-        """
-        self.raw = raw
+    def __init__(self, target: Target, endpoint: Endpoint, silence: float) -> None:
+        """Connect. After *silence* seconds without a sign of life the server is probed."""
+        self.target = target
         self.where = endpoint.address
-        self._watch = Watch(raw, probe, silence)
-
-    @property
-    def is_standby(self) -> bool:
-        return self.raw.info.parameter_status("in_hot_standby") == "on"
-
-    @property
-    def encoding(self) -> str:
-        """Of the database."""
-        return self.raw.info.parameter_status("server_encoding") or ""
+        self.raw = _connect(target, endpoint)
+        self._watch = Watchdog(self.raw, lambda: _connect(target, endpoint).close(), silence)
 
     def fetch(self, statement: str, parameters: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
         """All rows of a statement."""
         with self.guarded():
             return self.raw.execute(statement.encode(), parameters or None).fetchall()
+
+    def row(self, statement: str) -> tuple[Any, ...]:
+        return self.fetch(statement)[0]
 
     def one(self, statement: str, parameters: tuple[Any, ...] = ()) -> Any:
         """The first column of the first row, or None."""
@@ -97,10 +87,12 @@ class Session:
         """Begin a transaction with this *mode*, for instance ``READ ONLY``."""
         self.execute(f"BEGIN {mode}")
 
+    def limit_lock_waits(self, seconds: float) -> None:
+        """Wait at most *seconds* for a lock, until the transaction ends."""
+        self.execute(f"SET LOCAL lock_timeout = {milliseconds(seconds)}")
+
     def commit(self) -> None:
-        """Raises:
-        DatabaseOutcomeUnknownError: the connection was lost meanwhile.
-        """
+        """Raises DatabaseOutcomeUnknownError if the connection is lost meanwhile."""
         try:
             with self.guarded():
                 self.raw.commit()
@@ -109,14 +101,10 @@ class Session:
                 raise outcome_unknown(self.where, error.why) from error
             raise
 
-    def rollback(self) -> None:
-        with self.guarded():
-            self.raw.rollback()
-
     @contextmanager
-    def guarded(self) -> Iterator[Watch]:
+    def guarded(self) -> Iterator[Watchdog]:
         """For the use of :attr:`raw` itself: the server is watched and its errors are mapped. Tell
-        the watch of every sign of life with :meth:`Watch.alive`."""
+        the watch of every sign of life with :meth:`Watchdog.alive`."""
         try:
             with self._watch as watch:
                 yield watch
@@ -132,12 +120,7 @@ class Session:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.close()
 
     def _explain(self, error: psycopg.Error) -> DatabaseError:
@@ -150,7 +133,7 @@ class Session:
         return lost(self.where, first_line(str(error)))
 
 
-class Watch:
+class Watchdog:
     """Cuts the connection of a caller who waits for a server that is gone.
 
     A thread that sleeps while nobody waits. To cut is to shut the socket down: the caller's own
@@ -192,12 +175,7 @@ class Watch:
             self._changed.notify()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         with self._changed:
             self._waiting -= 1
 
@@ -247,29 +225,13 @@ def open_session(target: Target, silence: float, *, changing: bool) -> Session:
     found: list[Session] = []
     for endpoint in target.endpoints:
         try:
-            raw = _connect(target, endpoint)
+            with closed_on_error(Session(target, endpoint, silence)) as session:
+                check_settings(target.pinned | _changes(target), session.row, session.where)
+                if changing:
+                    check_primary(session.raw.info.parameter_status, session.where, target)
+            found.append(session)
         except DatabaseError as error:
             failures.append(error)
-            continue
-
-        session = Session(raw, endpoint, partial(ask, target, endpoint), silence)
-        pinned = target.pinned | _changes(target)
-        try:
-            check(pinned, session.fetch(asking(pinned).decode())[0], session.where)
-        except DatabaseError as error:
-            session.close()
-            failures.append(error)
-            continue
-        unfit = changing and (
-            read_only(session.where, "it is a standby that follows another server")
-            if session.is_standby
-            else wrong_encoding(session.where, target.settings.name, session.encoding)
-        )
-        if unfit:
-            session.close()
-            failures.append(unfit)
-            continue
-        found.append(session)
     chosen = _first_that_was_not_replaced(found)
     for session in found:
         if session is not chosen:
@@ -281,33 +243,24 @@ def open_session(target: Target, silence: float, *, changing: bool) -> Session:
         if isinstance(failure, DatabaseReadOnlyError):
             raise failure
     if isinstance(failures[0], DatabaseTlsError):
-        _say_what_is_wrong(target)
+        _diagnose_tls(target)
     raise failures[0]
 
 
 def _first_that_was_not_replaced(sessions: list[Session]) -> Session | None:
     if len(sessions) < 2:
         return sessions[0] if sessions else None
-    lineages: dict[Session, Lineage | None] = {}
+    timelines: dict[Session, Timeline | None] = {}
     for session in sessions:
         try:
-            lineages[session] = read_lineage(session.fetch(LINEAGE.sql.decode())[0])
+            timelines[session] = read_timeline(session.row(TIMELINE))
         except DatabaseError:
             # It does not say, or has just gone, which its first use will tell.
-            lineages[session] = None
-    for session, lineage in lineages.items():
-        if lineage is None or not any(lineage.is_older(other) for other in lineages.values()):
+            timelines[session] = None
+    for session, timeline in timelines.items():
+        if timeline is None or not any(timeline.is_older(other) for other in timelines.values()):
             return session
     raise AssertionError("the newest is not older than any")
-
-
-def ask(target: Target, endpoint: Endpoint) -> None:
-    """A :class:`Watch`'s probe: connect once more.
-
-    Raises:
-      DatabaseError: it does not work; DatabaseAwayError: nobody answers.
-    """
-    _connect(target, endpoint).close()
 
 
 def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
@@ -345,11 +298,8 @@ def _changes(target: Target) -> dict[str, str]:
     }
 
 
-def _say_what_is_wrong(target: Target) -> None:
+def _diagnose_tls(target: Target) -> None:
     """The node's own way to connect finds out more about a certificate; raises its error."""
-    import trio
-
-    from novacron.database.postgresql.dial import dial
 
     async def look() -> None:
         (await dial(target)).close()

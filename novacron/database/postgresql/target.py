@@ -1,4 +1,4 @@
-"""Which servers to connect to and how, from the settings; and the secrets that takes.
+"""The configured servers, and libpq's connection parameters for them, secrets included.
 
 Everything libpq would otherwise take from the environment or the user's files is set here: a node
 connects to what its configuration says, and to nothing that ``PGHOST`` or ``~/.pgpass`` say.
@@ -7,15 +7,15 @@ Parameters: https://www.postgresql.org/docs/15/libpq-connect.html.
 
 from __future__ import annotations
 
-import ipaddress
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
 from psycopg import pq
 
+from novacron.address import is_loopback, join_address, split_address
 from novacron.config.schema import PostgresqlSettings
-from novacron.database.postgresql.lineage import Lineages
+from novacron.database.postgresql.timeline import TimelineGuard
 from novacron.database.store import DatabaseInvalidError, DatabaseUnavailableError
 from novacron.record import Record
 from novacron.security.keys.references import read_secret, secret_path
@@ -48,18 +48,13 @@ class Endpoint(Record):
     @property
     def is_here(self) -> bool:
         """Whether what is sent to it stays on this machine."""
-        if self.is_socket or self.host == "localhost":
-            return True
-        try:
-            return ipaddress.ip_address(self.host).is_loopback
-        except ValueError:
-            return False
+        return self.is_socket or is_loopback(self.host)
 
     @property
     def address(self) -> str:
         if self.is_socket:
             return f"{self.host}/.s.PGSQL.{self.port}"
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_address(self.host, self.port)
 
 
 def parse_endpoint(text: str) -> Endpoint:
@@ -68,19 +63,18 @@ def parse_endpoint(text: str) -> Endpoint:
     Raises:
       DatabaseInvalidError: it is none of these.
     """
-    host, colon, port = text.rpartition(":")
-    if not colon or (text.startswith("[") and text.endswith("]")):
-        host, port = text, str(DEFAULT_PORT)
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
+    host, _, port = text.rpartition(":")
+    # Also where an IPv6 address has no brackets, the last colon is the port's.
+    written = f"[{host}]:{port}" if ":" in host and "[" not in host else text
+    try:
+        return Endpoint(*split_address(written, default_port=DEFAULT_PORT))
+    except ValueError as error:
         raise DatabaseInvalidError(
             f"{text!r} names no PostgreSQL server",
             why="it is neither host:port nor the absolute directory of a Unix socket",
             remedy="write for example db1.example.org:5432",
             key=f"{KEY}.hosts",
-        )
-    return Endpoint(host, int(port))
+        ) from error
 
 
 class Target:
@@ -90,7 +84,7 @@ class Target:
       settings: ``database.postgresql``.
       query_timeout: seconds the server lets one statement run; a statement's own deadline may be
         shorter, and is then this node's to keep.
-      lineages: what is known of the servers from before.
+      timelines: what is known of the servers from before.
 
     Raises:
       DatabaseInvalidError: the settings contradict each other; the message names the key.
@@ -101,12 +95,13 @@ class Target:
         settings: PostgresqlSettings,
         *,
         query_timeout: float,
-        lineages: Lineages | None = None,
+        timelines: TimelineGuard | None = None,
     ) -> None:
         self.settings = settings
-        self.lineages = lineages or Lineages()
+        self.timelines = timelines or TimelineGuard()
         self.query_timeout = query_timeout
         self.endpoints = tuple(parse_endpoint(text) for text in settings.hosts)
+        self.addresses = ", ".join(endpoint.address for endpoint in self.endpoints)
         self._key_descriptor: int | None = None
         self._check(settings)
         self._forget_environment()
@@ -153,7 +148,7 @@ class Target:
         return self.settings.password is not None or self.settings.private_key is not None
 
     def parameters(self, endpoint: Endpoint, address: str | None) -> dict[str, str]:
-        """What libpq needs for one attempt, secrets included. Blocks on the files of secrets.
+        """libpq's parameters for one attempt, secrets included. Blocks on the files of secrets.
 
         Args:
           address: of :attr:`Endpoint.host`, looked up already; libpq would block for that.

@@ -1,1 +1,5 @@
-"""SQLite: the store of one node, and what every local file of records is opened and checked by."""
+"""SQLite, the database of a single node.
+
+``engine`` and ``startup`` open and repair the file at boot; ``store``, ``pool`` and ``connection`` run
+statements. ``host_file`` is the base of the node's other SQLite files.
+"""

@@ -1,4 +1,4 @@
-"""One ``sqlite3`` connection as its thread sees it: deadline, cancellation, clean hand-back.
+"""Opens ``sqlite3`` connections, and runs statements on one under a deadline.
 
 Cancellation needs no watcher task. The loop marks a call whose caller was cancelled, and SQLite calls
 the progress handler every few thousand steps of its virtual machine; the handler looks. So a statement
@@ -14,16 +14,13 @@ import sqlite3
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
+
+import trio
 
 from novacron.database.sqlite.errors import is_busy, is_damage, map_error
-from novacron.database.store import DatabaseLimitError, DatabaseMisuseError
+from novacron.database.store import DatabaseLimitError, closed_on_error, stray_transaction
 from novacron.units import MIB
-
-if TYPE_CHECKING:
-    from novacron.database.sqlite.calls import Call
-
-T = TypeVar("T")
 
 PROGRESS_STEPS = 4000
 """Virtual machine steps between two looks at the deadline: some 50 to 200 µs, which makes the look
@@ -34,15 +31,17 @@ BUSY_PAUSE = 0.005
 sleeps without looking at a cancellation, so it is switched off and this is used."""
 
 _FAILURES = (sqlite3.Error, sqlite3.Warning, OverflowError, UnicodeError, MemoryError)
-"""What the driver raises for a statement or a value. MemoryError is SQLite's own, SQLITE_NOMEM."""
+"""The driver's exceptions for a statement or a value. MemoryError is SQLite's own, SQLITE_NOMEM."""
 
 WAL_LIMIT_BYTES = 16 * MIB
+
+FIRST_READ = "SELECT count(*) FROM sqlite_schema"
+"""Makes SQLite recover the log and, inside a transaction, take its snapshot."""
 
 
 def open_writer(path: Path) -> sqlite3.Connection:
     """The one connection that changes *path*, which must exist. Raises :class:`sqlite3.Error`."""
-    raw = _open(path, "rw")
-    try:
+    with closed_on_error(_open(path, "rw")) as raw:
         # FULL: a commit is on the disk when the call returns, also after a power cut. The size
         # limit keeps a burst of writes from leaving a huge log behind for good.
         raw.execute("PRAGMA journal_mode=WAL").close()
@@ -50,35 +49,48 @@ def open_writer(path: Path) -> sqlite3.Connection:
             f"PRAGMA synchronous=FULL; PRAGMA foreign_keys=ON; "
             f"PRAGMA journal_size_limit={WAL_LIMIT_BYTES}; PRAGMA cell_size_check=ON"
         )
-    except BaseException:
-        raw.close()
-        raise
     return raw
 
 
 def open_scratch(path: Path) -> sqlite3.Connection:
     """For filling *path*, which nothing reads before its writer has synced and renamed it: no
     statement waits for the disk, and a crash may ruin the file. Raises :class:`sqlite3.Error`."""
-    raw = _open(path, "rw")
-    try:
+    with closed_on_error(_open(path, "rw")) as raw:
         # Not a log: one that cannot be put back into the file when it is closed stays behind
         # without a word.
         raw.executescript("PRAGMA synchronous=OFF; PRAGMA journal_mode=MEMORY")
-    except BaseException:
-        raw.close()
-        raise
     return raw
 
 
 def open_reader(path: Path) -> sqlite3.Connection:
     """A connection that cannot change *path*: opening and closing it leaves the file and its log
     as they were, byte for byte, even when the log needs recovery. Raises :class:`sqlite3.Error`."""
-    raw = _open(path, "ro")
-    try:
+    with closed_on_error(_open(path, "ro")) as raw:
         raw.execute("PRAGMA cell_size_check=ON").close()
-    except BaseException:
-        raw.close()
-        raise
+    return raw
+
+
+def open_patiently(
+    opener: Callable[[Path], sqlite3.Connection], path: Path, script: str, seconds: float
+) -> sqlite3.Connection:
+    """Open *path* and run *script*; retry for *seconds* while another process holds a lock."""
+    give_up = time.monotonic() + seconds
+    while True:
+        try:
+            with closed_on_error(opener(path)) as raw:
+                raw.executescript(script)
+            return raw
+        except sqlite3.OperationalError as error:
+            if not is_busy(error) or time.monotonic() >= give_up:
+                raise
+            time.sleep(BUSY_PAUSE)
+
+
+def transaction(raw: sqlite3.Connection) -> sqlite3.Connection:
+    """Begin a transaction, for ``with``: the driver commits at its end, or rolls back."""
+    # IMMEDIATE: the lock is taken here, where waiting for it is harmless, and not at the first
+    # change, where SQLite could only fail.
+    raw.execute("BEGIN IMMEDIATE")
     return raw
 
 
@@ -100,29 +112,44 @@ class StatementInterruptedError(Exception):
     """The statement ended because its caller was cancelled or the store is closing."""
 
 
-class Connection:
-    """Owned by one caller at a time; every method except :meth:`interrupt` runs in the connection's
-    thread.
+class Call:
+    """One statement on its way to a connection's thread and back. The thread writes the outcome
+    before it hands the call back and never again, so neither side needs a lock.
 
     Args:
-      opener: called when the connection is first needed.
-      busy_timeout: seconds to wait for a lock another process holds.
+      work: runs in the thread; repeated while another process holds the lock.
+      within: seconds from now, the wait for a thread included.
+      joins: whether it may share a transaction with other changes.
     """
 
     def __init__(
-        self,
-        opener: Callable[[], sqlite3.Connection],
-        path: Path,
-        *,
-        read_only: bool,
-        busy_timeout: float,
+        self, work: Callable[[sqlite3.Connection], Any], within: float, joins: bool
     ) -> None:
-        self._opener = opener
+        self.work = work
+        self.within = within
+        self.deadline = time.monotonic() + within
+        self.joins = joins
+        self.task = trio.lowlevel.current_task()
+        self.cancelled = False
+        self.value: Any = None
+        self.error: Exception | None = None
+        self.seconds = 0.0
+
+
+class Connection:
+    """Opened when first needed, and used by one thread at a time.
+
+    Args:
+      busy_timeout: seconds to wait for a lock another process holds.
+    """
+
+    def __init__(self, path: Path, *, read_only: bool, busy_timeout: float) -> None:
+        self._opener = open_reader if read_only else open_writer
         self._path = path
         self._read_only = read_only
         self._busy_timeout = busy_timeout
         self._raw: sqlite3.Connection | None = None
-        self._call: Call[Any] | None = None
+        self._call: Call | None = None
         self._deadline = 0.0
         self._late = False
         self._closing = False
@@ -135,14 +162,11 @@ class Connection:
 
     def adopt(self, raw: sqlite3.Connection) -> None:
         """Use *raw*, opened already, instead of opening one on first use."""
-        self._prepare(raw)
+        raw.set_progress_handler(self._should_stop, PROGRESS_STEPS)
+        self._raw = raw
 
-    def in_transaction(self) -> bool:
-        return self._raw is not None and self._raw.in_transaction
-
-    def run(self, call: Call[T]) -> T:
-        """Do the work of *call* under its deadline. Afterwards no transaction is open unless the call
-        keeps it.
+    def run(self, call: Call) -> Any:
+        """Do the work of *call* under its deadline. Afterwards no transaction is open.
 
         Raises:
           DatabaseError: mapped from what SQLite reported, or the deadline.
@@ -155,7 +179,8 @@ class Connection:
                 raw = self._raw
                 try:
                     if raw is None:
-                        raw = self._prepare(self._opener())
+                        raw = self._opener(self._path)
+                        self.adopt(raw)
                     result = call.work(raw)
                     break
                 except sqlite3.OperationalError as error:
@@ -164,21 +189,16 @@ class Connection:
                     if time.monotonic() - began >= self._busy_timeout or self._should_stop():
                         raise
                     time.sleep(BUSY_PAUSE)
-            if not call.keep_transaction and raw.in_transaction:
-                raise DatabaseMisuseError(
-                    "a statement left a transaction open",
-                    why="BEGIN was sent as a plain statement",
-                    remedy="use transaction()",
-                )
+            if raw.in_transaction:
+                raise stray_transaction()
             return result
         except _FAILURES as error:
             raise self._explain(error, call) from error
         finally:
             self._call = None
-            if not call.keep_transaction:
-                self._leave_transaction()
+            self._leave_transaction()
 
-    def run_together(self, calls: Iterable[Call[Any]], until: float) -> bool:
+    def run_group(self, calls: Iterable[Call], until: float) -> bool:
         """Do the work of all *calls*, each a single change, in one transaction, and note in each its
         value or error. A change that fails takes back itself alone, as it would outside a transaction.
         Any but the first is interrupted at *until* (monotonic seconds): those before it wait.
@@ -215,20 +235,6 @@ class Connection:
             self._leave_transaction()
         return True
 
-    def commit(self) -> None:
-        """Make the transaction durable; not interruptible, so that its outcome is always known."""
-        if self._raw is None or not self._raw.in_transaction:
-            return
-        try:
-            self._raw.execute("COMMIT")
-        except sqlite3.Error as error:
-            raise self._explain(error, None) from error
-        finally:
-            self._leave_transaction()
-
-    def rollback(self) -> None:
-        self._leave_transaction()
-
     def interrupt(self) -> None:
         """From any thread: make the running statement end, if there is one, and each that follows."""
         self._closing = True
@@ -243,12 +249,7 @@ class Connection:
         if raw is not None:
             raw.close()
 
-    def _prepare(self, raw: sqlite3.Connection) -> sqlite3.Connection:
-        raw.set_progress_handler(self._should_stop, PROGRESS_STEPS)
-        self._raw = raw
-        return raw
-
-    def _begin(self, call: Call[Any], latest: float = math.inf) -> None:
+    def _begin(self, call: Call, latest: float = math.inf) -> None:
         self._late = False
         if self._closing or call.cancelled:
             raise StatementInterruptedError
@@ -264,9 +265,9 @@ class Connection:
         self._late = time.monotonic() >= self._deadline
         return self._late or self._closing or call.cancelled
 
-    def _explain(self, error: Exception, call: Call[Any] | None) -> Exception:
-        if isinstance(error, sqlite3.OperationalError) and call is not None:
-            # Lateness first: at its deadline a caller in the line is cancelled, too.
+    def _explain(self, error: Exception, call: Call) -> Exception:
+        if isinstance(error, sqlite3.OperationalError):
+            # Lateness first: at its deadline a caller in the queue is cancelled, too.
             if self._late:
                 return DatabaseLimitError(
                     "a database statement was interrupted",

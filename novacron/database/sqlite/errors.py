@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from novacron.database.store import (
@@ -14,6 +16,7 @@ from novacron.database.store import (
     DatabaseLimitError,
     DatabaseTransientError,
     DatabaseUnavailableError,
+    bad_statement,
 )
 from novacron.errors import DatabaseError
 from novacron.units import KIB
@@ -65,7 +68,7 @@ def map_error(error: Exception, path: Path, *, read_only: bool = False) -> Datab
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
         return _map_code(error, path, read_only)
     if is_damage(error):
-        return _corrupt(path, "it holds text that cannot be read")
+        return damaged(path, "it holds text that cannot be read")
     if isinstance(error, MemoryError):
         return DatabaseLimitError(
             "a value or a result is too large for the database",
@@ -74,11 +77,16 @@ def map_error(error: Exception, path: Path, *, read_only: bool = False) -> Datab
         )
     # Raised by the module itself, before SQLite saw anything: a parameter is missing or has a
     # type or size that cannot be stored.
-    return DatabaseInvalidError(
-        "the database refused a statement",
-        why=str(error),
-        remedy="this is a defect in NovaCron; report it with this message",
-    )
+    return bad_statement(str(error))
+
+
+@contextmanager
+def mapped_errors(path: Path) -> Iterator[None]:
+    """Raise SQLite's errors in the block as :func:`map_error` maps them."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise map_error(error, path) from error
 
 
 def _is_full(directory: Path) -> bool:
@@ -109,7 +117,7 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
             key="database.path",
         )
     if code in DAMAGE:
-        return _corrupt(path, why)
+        return damaged(path, why)
     if code == sqlite3.SQLITE_READONLY:
         if read_only:
             return DatabaseInvalidError(
@@ -151,14 +159,10 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
         )
     if code == sqlite3.SQLITE_SCHEMA:
         return DatabaseTransientError("the schema changed while a statement ran", why=why)
-    return DatabaseInvalidError(
-        "the database refused a statement",
-        why=why,
-        remedy="this is a defect in NovaCron; report it with this message",
-    )
+    return bad_statement(why)
 
 
-def _corrupt(path: Path, why: str) -> DatabaseCorruptError:
+def damaged(path: Path, why: str) -> DatabaseCorruptError:
     return DatabaseCorruptError(
         f"the database {path} is damaged",
         why=why,

@@ -1,5 +1,4 @@
-"""A SQLite file that belongs to this host alone, whatever ``database.engine`` says: what is in it is here
-while a server is away."""
+"""Base class of the SQLite files that belong to this host alone, whatever ``database.engine`` says."""
 
 from __future__ import annotations
 
@@ -13,9 +12,10 @@ from typing import ClassVar, TypeVar
 import trio
 
 from novacron.data_directory import DataDirectory
-from novacron.database.sqlite.connection import open_writer
+from novacron.database.sqlite.connection import open_writer, transaction
 from novacron.database.sqlite.errors import is_damage, map_error
-from novacron.database.store import DatabaseSchemaError, DatabaseUnavailableError
+from novacron.database.sqlite.files import create_private, side_files
+from novacron.database.store import DatabaseSchemaError, DatabaseUnavailableError, closed_on_error
 from novacron.durable import fsync_directory
 
 T = TypeVar("T")
@@ -23,15 +23,15 @@ T = TypeVar("T")
 
 class HostFile:
     """The file *path*. Calls take turns in a worker thread; one that is cancelled ends first, so that
-    whoever calls knows what became of it."""
+    its caller knows the outcome."""
 
     SCHEMA: ClassVar[str]
     """Statements that make the tables and set ``user_version`` to :attr:`VERSION`, in one transaction."""
     VERSION: ClassVar[int]
     HOLDS: ClassVar[str]
-    """What is in it, as an operator would say."""
+    """Its content, in an operator's words."""
     LOST: ClassVar[str]
-    """What the node does without, where there is no copy either."""
+    """The consequence of losing both the file and its copy."""
 
     def __init__(self, path: Path, data: DataDirectory) -> None:
         self.path = path
@@ -70,20 +70,13 @@ class HostFile:
                 raise map_error(error, self.path) from error
 
     async def _change(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """What *work* returns, called in a transaction that is on the disk when this returns."""
+        """Run *work* in a transaction that is on the disk when this returns."""
 
-        def transaction(raw: sqlite3.Connection) -> T:
-            raw.execute("BEGIN IMMEDIATE")
-            try:
-                found = work(raw)
-                raw.execute("COMMIT")
-            except BaseException:
-                if raw.in_transaction:
-                    raw.execute("ROLLBACK")
-                raise
-            return found
+        def change(raw: sqlite3.Connection) -> T:
+            with transaction(raw):
+                return work(raw)
 
-        return await self._call(transaction)
+        return await self._call(change)
 
     # --- In a worker thread ----------------------------------------------------------------------
 
@@ -95,8 +88,7 @@ class HostFile:
         try:
             self.path.parent.mkdir(mode=0o700, exist_ok=True)
             if not self.path.exists():
-                # Its own mode, whatever the umask; SQLite gives its side files the same.
-                os.close(os.open(self.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
+                create_private(self.path)
                 fsync_directory(self.path.parent)
             self._raw = self._prepared()
         except (sqlite3.Error, OSError, UnicodeError) as error:
@@ -109,8 +101,7 @@ class HostFile:
         return notices
 
     def _prepared(self) -> sqlite3.Connection:
-        raw = open_writer(self.path)
-        try:
+        with closed_on_error(open_writer(self.path)) as raw:
             (version,) = raw.execute("PRAGMA user_version").fetchone()
             if version > self.VERSION:
                 raise DatabaseSchemaError(
@@ -125,9 +116,6 @@ class HostFile:
                 error = sqlite3.DatabaseError(finding)
                 error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
                 raise error
-        except BaseException:
-            raw.close()
-            raise
         return raw
 
     @property
@@ -139,20 +127,20 @@ class HostFile:
         temporary = self._backup.with_suffix(".new")
         with contextlib.suppress(sqlite3.Error, OSError):
             temporary.unlink(missing_ok=True)
-            os.close(os.open(temporary, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
+            create_private(temporary)
             with contextlib.closing(sqlite3.connect(temporary)) as copy:
                 raw.backup(copy)
             os.replace(temporary, self._backup)
 
     def _replace_damaged(self) -> str:
         kept = self._data.quarantine(self.path)
-        for suffix in ("-wal", "-shm"):
+        for part in side_files(self.path):
             with contextlib.suppress(FileNotFoundError):
-                self._data.quarantine(self.path.with_name(self.path.name + suffix))
+                self._data.quarantine(part)
         text = f"{self.HOLDS}, {self.path}, was damaged and lies in {kept}"
         if self._backup.exists():
             os.link(self._backup, self.path)
             self._backup.unlink()
             return f"{text}; the copy from the node's last start took its place"
-        os.close(os.open(self.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
+        create_private(self.path)
         return f"{text}; there was no copy, so {self.LOST}"

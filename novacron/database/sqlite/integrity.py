@@ -1,4 +1,4 @@
-"""Telling a sound database file from a damaged one, and setting a damaged one aside whole.
+"""Checks a database file for damage, and moves a damaged one into the quarantine.
 
 Looking never changes the file: it is opened read-only, and neither the file nor its log is
 written, so that what lies in the quarantine is what was found, byte for byte. (SQLite rebuilds the
@@ -14,22 +14,28 @@ import os
 import shutil
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
-from novacron.database.sqlite.backup import SIDE_FILES
-from novacron.database.sqlite.errors import DAMAGE, primary_code
+from novacron.database.sqlite.errors import DAMAGE, damaged, map_error, primary_code
+from novacron.database.sqlite.files import (
+    SQLITE_MAGIC,
+    log_size,
+    rename_durably,
+    side_files,
+    stamped_name,
+)
 from novacron.database.store import DatabaseCorruptError
 from novacron.durable import fsync_directory
 
-_MAGIC = b"SQLite format 3\0"
 _HEADER_BYTES = 100
 _DAMAGE_AT_BOOT = DAMAGE | {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH}
 
 
-def is_damage(error: Exception) -> bool:
-    """Whether *error*, met while a database is opened, speaks of its bytes.
+def is_damage_at_open(error: Exception) -> bool:
+    """Whether *error*, met while a database is opened, means that the file is damaged.
 
     Every statement of the boot is constant and right, so that even “no such table” and text that
     is not UTF-8 (which has no result code) can only come from the file.
@@ -40,6 +46,18 @@ def is_damage(error: Exception) -> bool:
     if not isinstance(error, sqlite3.Error):
         return False
     return not hasattr(error, "sqlite_errorcode") or primary_code(error) in _DAMAGE_AT_BOOT
+
+
+@contextmanager
+def explained(path: Path) -> Iterator[None]:
+    """Map SQLite's errors in the block, whose statements are right for every sound file *path*."""
+    try:
+        yield
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        mapped = map_error(error, path)
+        if is_damage_at_open(error) and not isinstance(mapped, DatabaseCorruptError):
+            mapped = damaged(path, f"SQLite says “{error}”")
+        raise mapped from error
 
 
 def check_header(path: Path) -> None:
@@ -54,23 +72,27 @@ def check_header(path: Path) -> None:
         header = file.read(_HEADER_BYTES)
         size = os.fstat(file.fileno()).st_size
     if not header:
-        raise _damaged(path, "it is empty")
+        raise damaged(path, "it is empty")
     if len(header) < _HEADER_BYTES:
-        raise _damaged(path, f"it is cut short to {len(header)} bytes")
-    if not header.startswith(_MAGIC):
-        raise _damaged(path, "it is not a SQLite file")
+        raise damaged(path, f"it is cut short to {len(header)} bytes")
+    if not header.startswith(SQLITE_MAGIC):
+        raise damaged(path, "it is not a SQLite file")
     if header[18] not in (1, 2) or header[19] not in (1, 2):
-        raise _damaged(path, "its header names an unknown format")
+        raise damaged(path, "its header names an unknown format")
     page_size = int.from_bytes(header[16:18], "big")
     page_size = 65536 if page_size == 1 else page_size
-    if page_size and size % page_size and not _has_log(path):
+    if page_size and size % page_size and not log_size(path):
         # SQLite pads the last page with zeros and finds nothing wrong. With a log, a crash while
         # the file grew explains it, and the log holds the page.
-        raise _damaged(path, f"it is cut short: {size} bytes are not whole pages of {page_size}")
+        raise damaged(path, f"it is cut short: {size} bytes are not whole pages of {page_size}")
 
 
 def check_pages(
-    raw: sqlite3.Connection, path: Path, *, full: bool, progress: Callable[[str], None] | None
+    raw: sqlite3.Connection,
+    path: Path,
+    *,
+    full: bool,
+    progress: Callable[[str], None] | None = None,
 ) -> None:
     """Let SQLite check every page (*full*: and every index against its table).
 
@@ -100,7 +122,7 @@ def check_pages(
     finally:
         raw.set_progress_handler(None, 0)
     if findings:
-        raise _damaged(path, "; ".join(" ".join(str(f).split()) for f in findings)[:300])
+        raise damaged(path, "; ".join(" ".join(str(f).split()) for f in findings)[:300])
 
 
 def set_aside(path: Path, data: DataDirectory) -> Path:
@@ -114,8 +136,7 @@ def set_aside(path: Path, data: DataDirectory) -> Path:
     """
     box = _box(path)
     box.mkdir(mode=0o700, exist_ok=True)
-    for suffix in ("", *SIDE_FILES):
-        source = Path(f"{path}{suffix}")
+    for source in (path, *side_files(path)):
         if os.path.lexists(source):
             os.rename(source, box / source.name)
     fsync_directory(box)
@@ -141,7 +162,7 @@ def finish_set_aside(path: Path, data: DataDirectory) -> Path | None:
 
 def set_orphans_aside(path: Path, data: DataDirectory) -> Path | None:
     """A log without its database would be replayed into the next file of that name."""
-    if path.exists() or not any(Path(f"{path}{suffix}").exists() for suffix in SIDE_FILES):
+    if path.exists() or not any(part.exists() for part in side_files(path)):
         return None
     return set_aside(path, data)
 
@@ -158,18 +179,10 @@ def keep_copy(path: Path, data: DataDirectory) -> Path:
     if box.is_dir():
         shutil.rmtree(box)
     box.mkdir(mode=0o700)
-    for suffix in ("", *SIDE_FILES):
-        source = Path(f"{path}{suffix}")
+    for source in (path, *side_files(path)):
         if source.exists():
             shutil.copyfile(source, box / source.name)
     return _quarantine(box, data)
-
-
-def _has_log(path: Path) -> bool:
-    try:
-        return os.stat(f"{path}-wal").st_size > 0
-    except FileNotFoundError:
-        return False
 
 
 def _box(path: Path) -> Path:
@@ -183,20 +196,6 @@ def _quarantine(box: Path, data: DataDirectory) -> Path:
         if error.errno != errno.EXDEV:
             raise
     # database.path lies on another file system: set it aside there.
-    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    target, attempt = box.with_name(f"{box.name}.{stamp}"), 0
-    while target.exists():
-        attempt += 1
-        target = box.with_name(f"{box.name}.{stamp}.{attempt}")
-    os.rename(box, target)
-    fsync_directory(box.parent)
+    target = stamped_name(box.parent, f"{box.name}.")
+    rename_durably(box, target)
     return target
-
-
-def _damaged(path: Path, why: str) -> DatabaseCorruptError:
-    return DatabaseCorruptError(
-        f"the database {path} is damaged",
-        why=why,
-        remedy="restart the node: it sets the file aside, keeps it, and restores a backup",
-        key="database.path",
-    )

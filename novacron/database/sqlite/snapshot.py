@@ -13,7 +13,7 @@ from pathlib import Path
 
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.sqlite.connection import open_reader
-from novacron.database.sqlite.migrate import upgrade
+from novacron.database.sqlite.schema import upgrade
 
 HEADER = """\
 -- What all migrations produce in an empty SQLite database. Generated from them by

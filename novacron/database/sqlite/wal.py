@@ -1,4 +1,4 @@
-"""What SQLite does not say about a damaged write-ahead log: that it dropped committed changes.
+"""Counts the commits that SQLite silently drops from a damaged write-ahead log.
 
 Recovery reads the log up to the first frame whose checksum is wrong and silently ignores the rest.
 After a crash that is right: the rest is the torn tail of one commit. But a bit that rotted in the
@@ -15,34 +15,25 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-from novacron.record import Record
-
 _HEADER = struct.Struct(">IIIIIIII")
 _FRAME = struct.Struct(">IIIIII")
 _MAGIC = (0x377F0682, 0x377F0683)
 _MXFRAME_OFFSET = 16
 
 
-class LogDamage(Record):
-    frames_used: int
-    """Frames that SQLite recovered."""
-    commits_lost: int
-    """Commits behind them that it ignored."""
-
-
-def find_log_damage(database: Path) -> LogDamage | None:
-    """Compare the log of *database* with what SQLite recovered from it; None if they agree.
+def count_lost_commits(database: Path) -> int:
+    """Compare the log of *database* with what SQLite recovered from it; 0 if they agree.
 
     Call while a connection is open that has read something, so that the index is built. Blocks.
     """
     try:
         log = open(f"{database}-wal", "rb")  # noqa: SIM115
     except FileNotFoundError:
-        return None
+        return 0
     with log:
         header = log.read(_HEADER.size)
         if len(header) < _HEADER.size:
-            return None
+            return 0
         magic, _version, page_size, _sequence, salt1, salt2, check1, check2 = _HEADER.unpack(header)
         intact = magic in _MAGIC and _checksum(header[:24], magic & 1 == 1) == (check1, check2)
         if not intact:
@@ -64,11 +55,10 @@ def find_log_damage(database: Path) -> LogDamage | None:
     if intact:
         # Frames of an older generation are leftovers of a log that was folded in and restarted.
         lost = commits.get((salt1, salt2), 0)
-        return LogDamage(used, lost) if lost >= 2 else None
+        return lost if lost >= 2 else 0
     # Without a header nothing was recovered; a torn header can only be followed by old frames
     # that were folded in before, which cannot be told apart, so this errs towards reporting.
-    lost = max(commits.values(), default=0)
-    return LogDamage(0, lost) if lost else None
+    return max(commits.values(), default=0)
 
 
 def _recovered_frames(database: Path) -> int:

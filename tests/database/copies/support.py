@@ -5,16 +5,17 @@ from __future__ import annotations
 import contextlib
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from novacron.database import schema
-from novacron.database.copies.reading import BackupFile
+from novacron.database.copies.reader import BackupFile
 from novacron.database.copies.sqlite_tables import SqliteSnapshot
 from novacron.database.copies.tables import Column, Owner, Row, Table
-from novacron.database.copies.writing import Backup, write_backup
+from novacron.database.copies.writer import Backup, write_backup
 
 MIGRATION = '''"""Adds a table that counts, one that refers to it and sorts before it, a column, and rows."""
 
@@ -55,7 +56,7 @@ def add_migration(scripts: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return after
 
 
-def quiet(step: str, rows: int, total: int, size: int) -> None:
+def quiet(step: str, rows: int = 0, total: int = 0, size: int = 0) -> None:
     """A report nobody reads."""
 
 
@@ -88,7 +89,7 @@ class Values:
 
 def read_all(path: Path) -> dict[str, list[Row]]:
     """Everything in a backup, which is verified first."""
-    with BackupFile(path) as backup:
+    with closing(BackupFile(path)) as backup:
         backup.verify(quiet)
         return {table.name: [list(row) for row in backup.rows(table)] for table in backup.tables}
 

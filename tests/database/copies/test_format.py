@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +15,10 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.database.copies.reading import BackupFile
+from novacron.database.copies.backup_format import MAGIC, MAX_CONTENT, MAX_ITEMS
+from novacron.database.copies.reader import BackupFile
 from novacron.database.copies.tables import BackupInvalidError, Owner
-from novacron.database.copies.wire import MAGIC, MAX_CONTENT, MAX_ITEMS
-from novacron.database.copies.writing import write_backup
+from novacron.database.copies.writer import write_backup
 from tests.database.copies.support import Values, quiet, read_all
 
 VALUES = st.one_of(
@@ -60,7 +61,7 @@ def test_what_was_written_is_read(fresh: Callable[[], Path], content: dict[str, 
     path = fresh()
     made = write_backup(Values(content, owner=Owner("node", "n")), path, "1", quiet)
     assert read_all(path) == {name: rows for name, (_kinds, rows) in content.items()}
-    with BackupFile(path) as backup:
+    with closing(BackupFile(path)) as backup:
         backup.verify(quiet)
         assert backup.sha256 == made.sha256
         assert backup.owner == Owner("node", "n")

@@ -9,6 +9,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
@@ -18,12 +19,11 @@ import trio
 from bench.servers.postgresql import PostgreSQL
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
-from novacron.database.copies.operations_postgresql import PostgresqlOperations
-from novacron.database.copies.reading import BackupFile
-from novacron.database.copies.replacing import restore_file, stopped_node
-from novacron.database.copies.sources import open_file, verify_file
+from novacron.database.copies.postgresql import PostgresqlOperations
+from novacron.database.copies.reader import BackupFile, open_file
+from novacron.database.copies.sqlite_restore import restore_file, stopped_node
 from novacron.database.copies.tables import Column, Table
-from novacron.database.copies.writing import write_backup
+from novacron.database.copies.writer import write_backup
 from novacron.database.postgresql.session import Session, open_session
 from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.target import Target
@@ -86,7 +86,7 @@ class World:
     def restore(self, path: Path, *, force: bool = True) -> Path | None:
         operations = self.operations
         with contextlib.closing(open_file(path, busy_timeout=1.0)) as source:
-            verify_file(source, quiet)
+            source.verify(quiet)
             with operations.alone("restore", force=force):
                 return operations.restore(source, quiet, keep=False).kept
 
@@ -207,7 +207,7 @@ def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     target.mkdir()
     paused = False
 
-    def pause_once(step: str, rows: int, total: int, size: int) -> None:
+    def pause_once(step: str, rows: int = 0, total: int = 0, size: int = 0) -> None:
         nonlocal paused
         if not paused and step.startswith("writing") and rows > 100:
             paused = True
@@ -252,7 +252,7 @@ def test_who_migrates_waits_for_another_and_says_when_that_takes_too_long(
     world = World(cluster, tmp_path / "node")
     quick = world.settings.postgresql.model_copy(update={"migrate_timeout": 0.5})
     world.settings = world.settings.model_copy(update={"postgresql": quick})
-    from novacron.database.postgresql.schema import LOCK_KEY
+    from novacron.database.postgresql.migrate import LOCK_KEY
 
     with world.session() as other:
         other.fetch("SELECT pg_advisory_lock(%s)", (LOCK_KEY,))
@@ -302,7 +302,10 @@ def test_what_is_killed_leaves_the_old_rows_or_the_new(
     if what == "copy":
         open_and_close(tmp_path)
         file = DataDirectory(tmp_path).database / "novacron.db"
-        with BackupFile(tmp_path / "b") as backup, stopped_node(DataDirectory(tmp_path), what):
+        with (
+            closing(BackupFile(tmp_path / "b")) as backup,
+            stopped_node(DataDirectory(tmp_path), what),
+        ):
             restore_file(backup, file, DataDirectory(tmp_path), NODE, 1.0, quiet)
         (tmp_path / "b").unlink()
         file.rename(tmp_path / "b")
@@ -394,12 +397,12 @@ def test_rows_that_end_in_an_error_leave_nothing(world: World) -> None:
 @pytest.fixture
 def larger(cluster: Cluster, tmp_path: Path, second: str, monkeypatch: pytest.MonkeyPatch) -> World:
     """A database with tables that refer to each other."""
-    from novacron.database.copies import inspection_postgresql as postgresql_inspection
+    from novacron.database.copies import operations
     from novacron.database.sqlite.snapshot import sqlite_snapshot
 
     model = tmp_path / "snapshot.sql"
     model.write_text(sqlite_snapshot())
-    monkeypatch.setattr(postgresql_inspection, "SQLITE_SNAPSHOT", model)
+    monkeypatch.setattr(operations, "SQLITE_SNAPSHOT", model)
     made = World(cluster, tmp_path / "node")
     made.operations.migrate(quiet)
     assert made.operations.verify(full=True).findings == []
@@ -418,7 +421,7 @@ def test_tables_that_refer_to_each_other_are_restored_on_both_engines(
     data = DataDirectory(tmp_path / "other")
     path = data.database / "novacron.db"
     data.root.mkdir(mode=0o700)
-    with BackupFile(tmp_path / "b") as backup, stopped_node(data, "restore"):
+    with closing(BackupFile(tmp_path / "b")) as backup, stopped_node(data, "restore"):
         restore_file(backup, path, data, NODE, 1.0, quiet)
     assert {name: sorted(map(repr, rows)) for name, rows in content(path).items()} == before
     larger.sql("DELETE FROM a_third")
@@ -467,7 +470,7 @@ async def test_a_node_that_runs_goes_on_after_a_forced_restoration(
     count, add = "SELECT count(*) FROM node_registration", "DELETE FROM node_registration WHERE 1=1"
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(store.keep)
+            nursery.start_soon(store.supervise)
             try:
                 for _ in range(5):
                     # Often enough for both to be prepared on the server.

@@ -11,15 +11,16 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from novacron.data_directory import DataDirectory
 from novacron.database import schema
-from novacron.database.copies.reading import BackupFile
-from novacron.database.copies.replacing import restore_file, stopped_node
-from novacron.database.copies.sqlite_tables import SqliteDestination, SqliteSnapshot, affinity
+from novacron.database.copies.reader import BackupFile
+from novacron.database.copies.sqlite_restore import restore_file, stopped_node
+from novacron.database.copies.sqlite_tables import SqliteSnapshot, affinity
 from novacron.database.copies.tables import BackupInvalidError, Column, Sum, Table, ordered
 from novacron.database.store import DatabaseSchemaError, DatabaseTransientError
 from tests.database.copies.support import Values, back_up, content, quiet, read_all
@@ -33,7 +34,7 @@ def path(root: Path) -> Path:
 
 def restore(backup: Path, root: Path) -> Path | None:
     data = DataDirectory(root)
-    with BackupFile(backup) as source:
+    with closing(BackupFile(backup)) as source:
         source.verify(quiet)
         target = data.database / "novacron.db"
         with stopped_node(data, "restore"):
@@ -124,7 +125,7 @@ def test_an_older_revision_is_restored_and_then_migrated(
     root: Path, path: Path, tmp_path: Path, second: str
 ) -> None:
     back_up(path, tmp_path / "b")
-    with BackupFile(tmp_path / "b") as backup:
+    with closing(BackupFile(tmp_path / "b")) as backup:
         assert backup.revision == schema.revisions()[-2]
     restore(tmp_path / "b", root)
     assert rows(path, "SELECT version_num FROM alembic_version") == [(schema.revisions()[-1],)]
@@ -194,7 +195,7 @@ def test_an_undo_step_of_an_earlier_boot_leaves_a_restored_database_alone(
 ) -> None:
     from novacron.database.sqlite.backup import make_backup, undo_migration
     from novacron.database.sqlite.connection import open_reader
-    from novacron.database.sqlite.migrate import upgrade
+    from novacron.database.sqlite.schema import upgrade
 
     with contextlib.closing(open_reader(path)) as raw:
         copy = make_backup(raw, path, schema.revisions()[-2])
@@ -213,7 +214,7 @@ CHILD = """
 import json, os, random, shutil, signal, sys, time
 from pathlib import Path
 from novacron.data_directory import DataDirectory
-from novacron.database.copies.sources import open_file
+from novacron.database.copies.reader import open_file
 from tests.database.copies.support import content
 from tests.database.copies.test_sqlite import restore
 from tests.database.support import kept, open_and_close
@@ -377,8 +378,3 @@ def test_computed_columns_stay_behind(tmp_path: Path) -> None:
         raw.execute("CREATE TABLE t (a INTEGER, b INTEGER AS (a * 2) STORED, c AS (a + 1))")
         (table,) = sqlite_tables(raw)
     assert [column.name for column in table.columns] == ["a"]
-
-
-def test_a_destination_that_was_never_prepared_closes(tmp_path: Path) -> None:
-    SqliteDestination(tmp_path / "x", NODE).close()
-    assert list(tmp_path.iterdir()) == []

@@ -13,15 +13,14 @@ import trio
 from bench.proxy import Proxy
 from novacron.component import HealthDepth, HealthState
 from novacron.database import schema
-from novacron.database.copies.postgresql_owner import read_owner
-from novacron.database.copies.tables import Owner
-from novacron.database.postgresql import life as postgresql_life
-from novacron.database.postgresql import pool as postgresql_pool
+from novacron.database.postgresql import engine as postgresql_engine
+from novacron.database.postgresql import supervisor
 from novacron.database.postgresql.connection import Connection
-from novacron.database.postgresql.schema import LOCK_KEY
+from novacron.database.postgresql.migrate import LOCK_KEY
+from novacron.database.postgresql.schema import read_authority
 from novacron.database.postgresql.session import open_session
 from novacron.database.postgresql.target import Target
-from novacron.database.registrations import deregister, list_registrations, register
+from novacron.database.registrations import deregister, register
 from novacron.database.store import (
     DatabaseAwayError,
     DatabaseCorruptError,
@@ -31,7 +30,7 @@ from novacron.database.store import (
     DatabaseSchemaError,
     DatabaseUnavailableError,
 )
-from tests.database.support import NODE, OTHER, Bench, refusal
+from tests.database.support import NODE, OTHER, Bench, held_connection, refusal, registrations
 from tests.servers import Cluster
 
 OURS, THEIRS = "a" * 64, "b" * 64
@@ -62,8 +61,8 @@ async def test_a_first_boot_makes_the_schema_and_claims_the_database(
 ) -> None:
     first = node()
     async with first.booted() as database:
-        assert database.engine == "postgresql"
-        await register(database, NODE, "boot-1", {"rest": "127.0.0.1:1"})
+        assert database.store.engine == "postgresql"
+        await register(database.store, NODE, "boot-1", {"rest": "127.0.0.1:1"}, started=1.0)
         health = await database.health_check(HealthDepth.FULL)
         assert health.state is HealthState.HEALTHY
         assert health.details["server"] == cluster.server.address
@@ -73,9 +72,10 @@ async def test_a_first_boot_makes_the_schema_and_claims_the_database(
     assert cluster.server.psql("SELECT authority FROM cluster_identity", database=name) == OURS
     again = node(node_id=OTHER)
     async with again.booted() as database:
-        (found,) = await list_registrations(database)
-        assert (found.node_id, found.addresses) == (NODE, {"rest": "127.0.0.1:1"})
-        assert await deregister(database, NODE, "boot-1")
+        assert await registrations(database.store) == [
+            (NODE, "boot-1", '{"rest": "127.0.0.1:1"}', 1)
+        ]
+        assert await deregister(database.store, NODE, "boot-1")
     assert again.progress.messages == [], "nothing was to be migrated"
 
 
@@ -115,7 +115,7 @@ async def test_a_database_whose_sessions_write_numbers_short_is_in_order(
             pass
     target = Target(cluster.settings(name=name), query_timeout=10.0)
     with await trio.to_thread.run_sync(partial(open_session, target, 5.0, changing=False)) as found:
-        assert await trio.to_thread.run_sync(read_owner, found) == Owner("cluster", OURS)
+        assert await trio.to_thread.run_sync(read_authority, found.row, "") == OURS
 
 
 async def test_two_nodes_that_boot_at_once_migrate_once(
@@ -125,7 +125,7 @@ async def test_two_nodes_that_boot_at_once_migrate_once(
 
     async def boot(bench: Bench) -> None:
         async with bench.booted() as database:
-            await register(database, bench.node_id, "boot", {})
+            await register(database.store, bench.node_id, "boot", {}, started=1.0)
 
     async with trio.open_nursery() as nursery:
         for bench in benches:
@@ -140,14 +140,15 @@ async def test_a_node_waits_for_another_that_migrates_and_not_for_ever(
 ) -> None:
     holder = node()
     async with holder.booted() as database:
-        async with database.transaction() as transaction:
-            await transaction.fetch_one("SELECT pg_advisory_xact_lock(:key)", {"key": LOCK_KEY})
+        with open_session(database.store.target, 5.0, changing=True) as session:
+            # As a node of the previous release holds it.
+            session.fetch("SELECT pg_advisory_lock(%s)", (LOCK_KEY,))
             cluster.server.psql("DELETE FROM cluster_identity", database=name)
             late = node(node_id=OTHER, migrate_timeout=0.3)
             with pytest.raises(ExceptionGroup) as caught:
                 async with late.booted():
                     raise AssertionError("not reached")
-            assert caught.group_contains(DatabaseLimitError, match="another node has been at it")
+            assert caught.group_contains(DatabaseLimitError, match="is locked")
         assert any("waiting for another node" in said for said in late.progress.messages)
     async with late.booted():
         pass
@@ -193,6 +194,11 @@ async def test_a_database_stays_its_clusters_when_the_authoritys_key_was_replace
     ("sql", "kind", "text"),
     [
         ("CREATE TABLE invoice (id int)", DatabaseSchemaError, "invoice"),
+        (
+            "CREATE TABLE alembic_version AS SELECT '0001' AS version_num",
+            DatabaseSchemaError,
+            "another program's",
+        ),
         (
             "CREATE TABLE alembic_version (version_num text); CREATE TABLE invoice (id int);"
             " INSERT INTO alembic_version VALUES ('ae1027a6acf')",
@@ -273,27 +279,27 @@ async def test_a_database_that_takes_no_changes_yet_is_waited_for(
     cluster.server.psql(setting.format("SET") + " = on", database="postgres")
     async with node().booted() as database:
         with pytest.raises(DatabaseReadOnlyError):
-            await database.fetch_one("SELECT 1")
+            await database.store.fetch_one("SELECT 1")
         cluster.server.psql(setting.format("RESET"), database="postgres")
         await database.complete.wait()
-        assert await list_registrations(database) == []
+        assert await registrations(database.store) == []
 
 
 async def test_a_server_that_is_away_at_boot_is_waited_for_and_looked_at_when_it_is_back(
     node: Node, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgresql_life, "FIRST_ATTEMPT", 0.2)
+    monkeypatch.setattr(postgresql_engine, "FIRST_ATTEMPT", 0.2)
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         for mode in ("refuse", "silent"):
             proxy.mode(mode)
             bench = node(hosts=(proxy.address,), connect_timeout=1.0)
             async with bench.booted() as database:
                 with pytest.raises(DatabaseAwayError, match=proxy.address):
-                    await database.fetch_one("SELECT 1")
+                    await database.store.fetch_one("SELECT 1")
                 assert (await database.health_check(HealthDepth.DEEP)).state is HealthState.DEGRADED
                 proxy.mode("pass")
                 await database.complete.wait()
-                assert await list_registrations(database) == []
+                assert await registrations(database.store) == []
             assert "waiting: PostgreSQL is away since" in bench.progress.messages[0]
         proxy.mode("refuse")
         with pytest.raises(ExceptionGroup) as caught:
@@ -311,7 +317,7 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
             proxy.mode("refuse")
             proxy.cut()
             with pytest.raises(DatabaseAwayError):
-                await database.fetch_one("SELECT 1")
+                await database.store.fetch_one("SELECT 1")
             for depth in HealthDepth:
                 health = await database.health_check(depth)
                 assert health.state is HealthState.DEGRADED
@@ -320,14 +326,14 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
             proxy.mode("pass")
             while (await database.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:
                 await trio.sleep(0.05)
-            assert await database.fetch_one("SELECT 1") == (1,)
+            assert await database.store.fetch_one("SELECT 1") == (1,)
             assert "away_since" not in database.statistics()
 
 
 async def test_a_server_that_lets_nobody_else_in_degrades_the_node_until_it_does(
     node: Node, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgresql_pool, "LONGEST_DELAY", 0.1)
+    monkeypatch.setattr(supervisor, "LONGEST_DELAY", 0.1)
     cluster.server.psql("DROP ROLE IF EXISTS changed")
     cluster.server.psql("CREATE ROLE changed LOGIN SUPERUSER PASSWORD 'old'")
     secret = tmp_path / "password"
@@ -335,13 +341,15 @@ async def test_a_server_that_lets_nobody_else_in_degrades_the_node_until_it_does
     secret.write_text("old")
     async with node(user="changed", password=f"file:{secret}").booted() as database:
         await trio.to_thread.run_sync(cluster.server.psql, "ALTER ROLE changed PASSWORD 'new'")
-        async with database.stream("SELECT 1"):
-            error = await refusal(lambda within: database.fetch_one("SELECT 1", within=within))
+        async with held_connection(database.store):
+            error = await refusal(
+                lambda within: database.store.fetch_one("SELECT 1", within=within)
+            )
             assert isinstance(error, DatabaseCredentialsError)
         health = await database.health_check(HealthDepth.DEEP)
         assert health.state is HealthState.DEGRADED
         assert "does not let changed in" in health.message
-        assert await database.fetch_one("SELECT 1") == (1,)
+        assert await database.store.fetch_one("SELECT 1") == (1,)
         secret.write_text("new")
         while (await database.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:
             await trio.sleep(0.05)

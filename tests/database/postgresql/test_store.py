@@ -12,15 +12,13 @@ import trio
 from bench.proxy import Proxy
 from novacron.database.postgresql import pool as postgresql_pool
 from novacron.database.postgresql.connection import MOST_PREPARED
-from novacron.database.postgresql.store import PostgresqlStore, open_store
+from novacron.database.postgresql.dial import dial
+from novacron.database.postgresql.session import open_session
+from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.target import Target
-from novacron.database.store import (
-    DatabaseInvalidError,
-    DatabaseLimitError,
-    DatabaseTransientError,
-    Transaction,
-)
+from novacron.database.store import DatabaseInvalidError, DatabaseLimitError, DatabaseTransientError
 from tests.contracts.check_store import INSERT, TABLE, count, item
+from tests.database.support import held_connection
 from tests.servers import Cluster
 
 ADD = "UPDATE item SET size = size + 1 WHERE id = 1"
@@ -32,6 +30,18 @@ def name(cluster: Cluster) -> str:
 
 
 @asynccontextmanager
+async def open_store(target: Target) -> AsyncIterator[PostgresqlStore]:
+    store = PostgresqlStore(target)
+    store.pool.adopt(await dial(target))
+    # Not in a nursery around the block: its exceptions would come out in a group.
+    trio.lowlevel.spawn_system_task(store.supervise)
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+@asynccontextmanager
 async def opened(
     cluster: Cluster, name: str, *, query_timeout: float = 10.0, **changes: Any
 ) -> AsyncIterator[PostgresqlStore]:
@@ -39,13 +49,6 @@ async def opened(
     with trio.fail_after(120):
         async with open_store(Target(settings, query_timeout=query_timeout)) as store:
             yield store
-
-
-async def add_one(tx: Transaction) -> None:
-    row = await tx.fetch_one("SELECT size FROM item WHERE id = 1")
-    assert row is not None
-    await trio.sleep(0.001)
-    await tx.execute("UPDATE item SET size = :size WHERE id = 1", {"size": row[0] + 1})
 
 
 # --- Several nodes ------------------------------------------------------------------------------
@@ -60,40 +63,35 @@ async def test_work_of_several_nodes_loses_nothing(cluster: Cluster, name: str) 
         await stores[0].execute(INSERT, item(1))
         async with trio.open_nursery() as nursery:
             for store in stores:
-                for _ in range(5):
-                    nursery.start_soon(store.run, add_one)
+                for _ in range(10):
                     nursery.start_soon(store.execute, ADD)
         assert await stores[0].fetch_one("SELECT size FROM item") == (30,)
 
 
-async def test_a_block_that_met_another_node_fails_and_keeps_nothing(
-    cluster: Cluster, name: str
-) -> None:
-    async with opened(cluster, name) as one, opened(cluster, name) as other:
-        await one.execute(TABLE)
-        await one.execute(INSERT, item(1))
-        with pytest.raises(DatabaseTransientError) as caught:
-            async with one.transaction() as tx:
-                await tx.fetch_one("SELECT size FROM item WHERE id = 1")
-                await other.execute(ADD)
-                await tx.execute(ADD)
-        assert "conflicts with another" in str(caught.value)
-        assert await one.fetch_one("SELECT size FROM item") == (1,)
-
-
+@pytest.mark.parametrize("retry_for", [0.0, 30.0])
 async def test_two_nodes_cannot_both_act_on_what_the_other_has_not_done_yet(
-    cluster: Cluster, name: str
+    cluster: Cluster, name: str, retry_for: float
 ) -> None:
-    """Write skew: each reads that nobody is there and enters. One of them must fail."""
-    async with opened(cluster, name, retry_for=0.0) as one, opened(cluster, name) as other:
+    """Write skew: each reads that nobody is there and enters. The later one fails, or is repeated."""
+    enter = "INSERT INTO item SELECT :id, :name, :size {} WHERE NOT EXISTS (SELECT 1 FROM item)"
+    async with opened(cluster, name, retry_for=retry_for) as one, opened(cluster, name) as other:
         await one.execute(TABLE)
-        with pytest.raises(DatabaseTransientError):
-            async with one.transaction() as first:
-                assert await first.fetch_one("SELECT count(*) FROM item") == (0,)
-                async with other.transaction() as second:
-                    assert await second.fetch_one("SELECT count(*) FROM item") == (0,)
-                    await second.execute(INSERT, item(2))
-                await first.execute(INSERT, item(1))
+
+        async def late() -> None:
+            slow = enter.format("FROM pg_advisory_xact_lock(1)")
+            if retry_for:
+                assert await one.execute(slow, item(1)) == 0
+            else:
+                with pytest.raises(DatabaseTransientError, match="conflicts with another"):
+                    await one.execute(slow, item(1))
+
+        async with trio.open_nursery() as nursery:
+            with open_session(other.target, 5.0, changing=True) as gate:
+                gate.fetch("SELECT pg_advisory_lock(1)")
+                nursery.start_soon(late)
+                while not gate.fetch("SELECT 1 FROM pg_locks WHERE NOT granted"):
+                    await trio.sleep(0.01)
+                assert await other.execute(enter.format(""), item(2)) == 1
         assert await count(one) == 1
 
 
@@ -161,14 +159,11 @@ async def test_bytes_survive(cluster: Cluster, name: str) -> None:
         assert await store.fetch_one("SELECT data FROM box") == (value,)
 
 
-async def test_many_rows_at_once_do_not_block_each_other(cluster: Cluster, name: str) -> None:
+async def test_a_value_larger_than_the_buffers_gets_through(cluster: Cluster, name: str) -> None:
     """More than the buffers on the way hold, in both directions."""
     async with opened(cluster, name) as store:
-        await store.execute("CREATE TABLE box (id BIGINT, data BYTEA)")
-        sql = "INSERT INTO box VALUES (:id, :data) RETURNING data"
-        rows = [{"id": n, "data": b"x" * 65536} for n in range(300)]
-        async with store.transaction() as tx:
-            assert await tx.execute_many(sql, rows) == 300
+        value = b"x" * 8_000_000
+        assert await store.fetch_one("SELECT :data", {"data": value}) == (value,)
 
 
 async def test_a_text_with_a_zero_byte_is_refused_and_not_cut_short(
@@ -207,8 +202,7 @@ async def test_a_statement_has_its_deadline_and_ends_on_the_server(
         with pytest.raises(DatabaseLimitError):
             await store.fetch_one("SELECT pg_sleep(30)", within=0.2)
         with pytest.raises(DatabaseLimitError):
-            async with store.transaction() as tx:
-                await tx.fetch_one("SELECT pg_sleep(30)", within=0.2)
+            await store.execute("SELECT pg_sleep(30)", within=0.2)
         assert await running(store) == 0
         assert store.statistics().connections <= 2, "the connections were kept"
 
@@ -228,8 +222,6 @@ async def test_the_server_keeps_the_deadline_where_the_node_does_not(
         assert await store.fetch_one("SHOW statement_timeout") == ("5s",)
         assert await store.fetch_one("SHOW statement_timeout", within=60.0) == ("1min",)
         assert await store.fetch_one("SHOW statement_timeout") == ("5s",)
-        async with store.transaction() as tx:
-            assert await tx.fetch_one("SHOW statement_timeout", within=60.0) == ("1min",)
 
 
 async def test_a_full_pool_has_a_deadline_and_a_bounded_line(
@@ -246,8 +238,8 @@ async def test_a_full_pool_has_a_deadline_and_a_bounded_line(
             assert caught.value.key == "database.postgresql.pool_max"
 
         async with (
-            store.stream("SELECT 1"),
-            store.stream("SELECT 1"),
+            held_connection(store),
+            held_connection(store),
             trio.open_nursery() as nursery,
         ):
             for _ in range(4):
@@ -274,6 +266,3 @@ async def test_one_round_trip_reads_and_writes(cluster: Cluster, name: str) -> N
             await store.execute(INSERT, item(1))
             await store.fetch_one("SELECT 1")
             assert len(sent) == 2, "the change of the mode travels with the statement"
-            async with store.transaction() as tx:
-                await tx.execute(INSERT, item(2))
-            assert len(sent) == 4, "BEGIN travels with the first statement"

@@ -12,7 +12,7 @@ import trio
 from bench.proxy import Proxy
 from novacron.database.postgresql.connection import IDLE
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.store import DatabaseLimitError, DatabaseOutcomeUnknownError, Transaction
+from novacron.database.store import DatabaseLimitError, DatabaseOutcomeUnknownError
 from novacron.errors import DatabaseError
 from tests.database.postgresql.test_store import opened
 from tests.servers import Cluster
@@ -33,7 +33,7 @@ class Storm:
 
     async def work(self) -> None:
         for _ in range(TURNS):
-            kind = self.random.choice([self.one, self.several, self.block, self.read, self.stream])
+            kind = self.random.choice([self.one, self.block, self.read])
             change, rows = next(self._ids), 0
             with trio.CancelScope() as scope:
                 if self.random.random() < 0.6:
@@ -42,13 +42,13 @@ class Storm:
                     # Nothing between the call and its result is a checkpoint.
                     rows = await kind(change)
                 except DatabaseOutcomeUnknownError:
-                    self.allowed[change] = {0, 1, 2, MANY}
+                    self.allowed[change] = {0, 1, MANY}
                     continue
                 except DatabaseError:
                     pass
                 self.allowed[change] = {rows}
             self.allowed.setdefault(change, {0})
-            while self.store.absence is not None:
+            while self.store.pool.outage is not None:
                 # Where every call fails at once, nothing would be tried.
                 await trio.sleep(0.01)
             await trio.lowlevel.checkpoint()
@@ -58,18 +58,9 @@ class Storm:
         await self.store.execute(INSERT, {"id": change, "number": 0, "text": text})
         return 1
 
-    async def several(self, change: int) -> int:
-        async def insert(tx: Transaction) -> None:
-            for number in range(2):
-                await tx.execute(INSERT, {"id": change, "number": number, "text": ""})
-
-        await self.store.run(insert)
-        return 2
-
     async def block(self, change: int) -> int:
-        rows = [{"id": change, "number": number, "text": ""} for number in range(MANY)]
-        async with self.store.transaction() as tx:
-            await tx.execute_many(INSERT, rows)
+        sql = "INSERT INTO part SELECT :id, g, '' FROM generate_series(1, :many) g"
+        await self.store.execute(sql, {"id": change, "many": MANY})
         return MANY
 
     async def read(self, change: int) -> int:
@@ -80,12 +71,6 @@ class Storm:
         except DatabaseLimitError:
             return 0
         assert [row[0] for row in found] == list(range(change, change + last + 1))
-        return 0
-
-    async def stream(self, change: int) -> int:
-        async with self.store.stream("SELECT g FROM generate_series(1, 1000) g") as rows:
-            found = [row[0] async for row in rows]
-        assert found == list(range(1, 1001))
         return 0
 
 
@@ -122,11 +107,11 @@ async def test_what_was_said_of_each_change_is_what_became_of_it(
                     for _ in range(WORKERS):
                         workers.start_soon(storm.work)
                 nursery.cancel_scope.cancel()
-            while store.absence is not None:
+            while store.pool.outage is not None:
                 await trio.sleep(0.01)
             assert store.pool.waiting == 0
             assert store.pool._free.value == 4
-            assert store.pool._used == set()
+            assert store.pool.used == set()
             assert all(each.status == IDLE and each.usable for each in store.pool._idle)
             rows = await store.fetch_all("SELECT id, count(*) FROM part GROUP BY id")
     found = Counter(dict(rows))

@@ -26,15 +26,15 @@ from bench.authority import Authority
 from bench.proxy import Proxy
 from novacron.database.postgresql import connection as postgresql_connection
 from novacron.database.postgresql import dial as postgresql_dial
-from novacron.database.postgresql import migrate as postgresql_migrate
 from novacron.database.postgresql import parameters as postgresql_parameters
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial
 from novacron.database.postgresql.errors import away, map_failed_login, read_only, too_many
 from novacron.database.postgresql.exchange import Step
+from novacron.database.postgresql.migrate import SchemaChange, migrate_database
 from novacron.database.postgresql.parameters import Bound
-from novacron.database.postgresql.session import open_session
-from novacron.database.postgresql.target import Endpoint, Target
+from novacron.database.postgresql.session import Session, open_session
+from novacron.database.postgresql.target import Endpoint, Target, parse_endpoint
 from novacron.database.store import (
     FETCH_LIMIT,
     DatabaseAwayError,
@@ -50,7 +50,7 @@ from novacron.database.store import (
 from novacron.errors import DatabaseError
 from tests.contracts.check_store import INSERT, TABLE, item
 from tests.database.postgresql.test_store import opened
-from tests.database.support import refusal
+from tests.database.support import held_connection, refusal
 from tests.servers import CERTIFIED, Cluster
 
 HUGE = "x" * 24 * 1024 * 1024
@@ -249,25 +249,22 @@ async def test_a_password_that_was_changed_at_the_server_first_ends_nothing(
         async def change(number: int) -> None:
             await store.execute(INSERT, item(number))
 
-        async with store.transaction() as tx:
-            await tx.execute(INSERT, item(100))
-            async with trio.open_nursery() as nursery:
-                for _ in range(3):
-                    nursery.start_soon(store.fetch_one, "SELECT 1")
-                while store.pool.refusal is None:
-                    await trio.sleep(0.01)
-                # All that is open is in use: then it is said why there is no more.
-                error = await refusal(lambda within: store.fetch_one("SELECT 1", within=within))
-                assert isinstance(error, DatabaseCredentialsError)
-                await tx.execute(INSERT, item(101))
-                nursery.cancel_scope.cancel()
+        async with held_connection(store), trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(store.fetch_one, "SELECT 1")
+            while store.pool.refusal is None:
+                await trio.sleep(0.01)
+            # All that is open is in use: then it is said why there is no more.
+            error = await refusal(lambda within: store.fetch_one("SELECT 1", within=within))
+            assert isinstance(error, DatabaseCredentialsError)
+            nursery.cancel_scope.cancel()
         async with trio.open_nursery() as nursery:
             for number in range(6):
                 nursery.start_soon(change, number)
-        assert await store.fetch_one("SELECT count(*) FROM item") == (8,)
-        assert store.absence is None
+        assert await store.fetch_one("SELECT count(*) FROM item") == (6,)
+        assert store.pool.outage is None
         secret.write_text("new")
-        async with store.stream("SELECT 1"), store.stream("SELECT 1"):
+        async with held_connection(store), held_connection(store):
             assert await store.fetch_one("SELECT 1") == (1,)
 
 
@@ -289,10 +286,10 @@ async def test_a_standby_beside_a_server_that_is_full_ends_nothing(
         for error in (standby, full):
             store.pool.note_failure(error)
             assert await store.fetch_one("SELECT 1") == (1,)
-        async with store.stream("SELECT 1"):
+        async with held_connection(store):
             with pytest.raises(DatabaseConnectionsError):
                 await store.fetch_one("SELECT 1", within=0.05)
-        assert store.absence is None
+        assert store.pool.outage is None
 
 
 async def test_a_secret_that_is_gone_is_an_error_of_the_database(
@@ -303,7 +300,7 @@ async def test_a_secret_that_is_gone_is_an_error_of_the_database(
     secret.write_text(cluster.server.password)
     async with opened(cluster, name, password=f"file:{secret}") as store:
         secret.unlink()
-        async with store.stream("SELECT 1"):
+        async with held_connection(store):
             error = await refusal(lambda within: store.fetch_one("SELECT 1", within=within))
         assert isinstance(error, DatabaseCredentialsError)
         assert "cannot read the secret file" in str(error)
@@ -446,18 +443,39 @@ async def test_statements_that_the_server_forgot_are_prepared_anew(
 def test_a_migration_on_a_server_that_stops_answering_is_given_up(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def ask(target: Target, endpoint: Any) -> None:
+    def connect(target: Target, endpoint: Any) -> None:
         raise away(endpoint.address, "nobody answers")
 
-    def wait(url: str, connect: Any, revision: str, *, keep: bool) -> None:
-        connect().execute("SELECT pg_sleep(10)")
-
-    monkeypatch.setattr(postgresql_migrate, "ask", ask)
-    monkeypatch.setattr(postgresql_migrate, "run_migrations", wait)
-    target = Target(cluster.settings(name=name, connect_timeout=0.2), query_timeout=5.0)
-    with pytest.raises(DatabaseAwayError, match="nobody answers"):
-        postgresql_migrate.upgrade(target, target.endpoints[0], "a" * 64)
+    target = Target(cluster.settings(name=name), query_timeout=5.0)
+    with Session(target, target.endpoints[0], 0.2) as session:
+        monkeypatch.setattr("novacron.database.postgresql.session._connect", connect)
+        monkeypatch.setattr(
+            SchemaChange, "claim", lambda *_: session.execute("SELECT pg_sleep(10)")
+        )
+        with pytest.raises(DatabaseAwayError, match="nobody answers"):
+            migrate_database(session, ("a" * 64,), lambda _: None, 5.0)
     with psycopg.connect(
         f"{cluster.server.dsn(database=name)} password='{cluster.server.password}'"
     ) as raw:
         assert raw.execute("SELECT to_regclass('node_identity')").fetchone() == (None,)
+
+
+@pytest.mark.parametrize(
+    ("text", "host", "port"),
+    [("db", "db", 5432), ("[::1]", "::1", 5432), ("::1:7", "::1", 7), ("/run:7", "/run", 7)],
+)
+def test_a_server_can_be_named_in_each_form(text: str, host: str, port: int) -> None:
+    assert parse_endpoint(text) == Endpoint(host, port)
+
+
+async def test_a_silent_server_is_given_up_before_the_deadline_of_a_statement(
+    cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("novacron.database.postgresql.supervisor.SILENT_AFTER", 0.0)
+    with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
+        async with opened(cluster, name, hosts=(proxy.address,), connect_timeout=2.0) as store:
+            proxy.mode("silent")
+            with pytest.raises(DatabaseTransientError, match="was lost"):
+                await store.fetch_one("SELECT 1", within=1000.0)
+            assert store.pool.outage is not None
+            proxy.mode("pass")

@@ -302,7 +302,7 @@ def test_a_path_on_another_file_system_is_set_aside_there(root: Path, small_disk
     plan = plan_for(root)
     plan = plan._replace(path=path)
     path.write_bytes(b"junk" * 100)
-    from novacron.database.sqlite.opening import open_database
+    from novacron.database.sqlite.startup import open_database
 
     opening = open_database(plan)
     opening.close()
@@ -315,7 +315,7 @@ async def test_a_boot_on_a_damaged_file_warns_and_serves(backed_up: Path) -> Non
     file_of(backed_up).write_bytes(b"junk" * 100)
     bench = Bench(backed_up)
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT count(*) FROM node_registration") == (300,)
+        assert await database.store.fetch_one("SELECT count(*) FROM node_registration") == (300,)
     (warning,) = bench.node.said
     assert "was restored; later changes are missing" in warning
 

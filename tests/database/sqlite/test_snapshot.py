@@ -15,11 +15,10 @@ from pathlib import Path
 import pytest
 
 from novacron.database import schema
-from novacron.database.sqlite import opening
+from novacron.database.sqlite import schema as sqlite_schema
 from novacron.database.sqlite.backup import list_backups
 from novacron.database.sqlite.connection import open_writer
-from novacron.database.sqlite.migrate import upgrade
-from novacron.database.sqlite.opening import fill
+from novacron.database.sqlite.schema import fill, upgrade
 from novacron.database.sqlite.snapshot import sqlite_snapshot
 from novacron.database.store import DatabaseInvalidError
 from novacron.units import NodeId
@@ -51,7 +50,7 @@ def content(path: Path) -> tuple[object, ...]:
 
 def apply(path: Path) -> bool:
     with contextlib.closing(open_writer(path)) as raw:
-        return schema.apply_snapshot(raw, NODE, 1.5)
+        return sqlite_schema.apply_snapshot(raw, NODE, 1.5)
 
 
 def test_the_snapshot_is_what_all_migrations_produce(tmp_path: Path) -> None:
@@ -77,7 +76,7 @@ from tests.database.support import Bench
 bench = Bench(Path(sys.argv[1]))
 async def main():
     async with bench.booted() as database:
-        print("owner", await database.fetch_one("SELECT node_id FROM node_identity"))
+        print("owner", await database.store.fetch_one("SELECT node_id FROM node_identity"))
 trio.run(main)
 print("heavy", sorted(m for m in sys.modules if m.split(".")[0] in ("alembic", "sqlalchemy", "mako")))
 """
@@ -180,13 +179,13 @@ def boot_killed_at(fatal: int, bench: Bench) -> int:
             if seen == fatal:
                 os.kill(os.getpid(), signal.SIGKILL)
 
-        plain = opening.apply_snapshot
+        plain = sqlite_schema.apply_snapshot
 
         def watched(raw: sqlite3.Connection, node_id: NodeId, created: float) -> bool:
             raw.set_trace_callback(statement)
             return plain(raw, node_id, created)
 
-        opening.apply_snapshot = watched
+        sqlite_schema.apply_snapshot = watched
         try:
             open_and_fill(bench)
         except BaseException:
@@ -210,7 +209,7 @@ async def test_a_migration_that_began_by_itself_is_taken_up(tmp_path: Path) -> N
     empty(bench.path)
     change(bench.path, "CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL)")
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
+        assert await database.store.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
     assert bench.undo.steps == []
     assert list_backups(bench.path) == []
 
@@ -228,8 +227,10 @@ async def test_a_snapshot_of_an_older_revision_is_not_used(
     if there:
         empty(bench.path)
     async with bench.booted() as database:
-        assert await database.fetch_one("SELECT version_num FROM alembic_version") == (newest,)
-        assert await database.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
+        assert await database.store.fetch_one("SELECT version_num FROM alembic_version") == (
+            newest,
+        )
+        assert await database.store.fetch_one("SELECT node_id FROM node_identity") == (NODE,)
     assert rows(bench.path, "SELECT name FROM sqlite_schema WHERE name = 'stale'") == []
 
 

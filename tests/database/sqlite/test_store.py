@@ -14,6 +14,7 @@ import pytest
 import trio
 import trio.testing
 
+from novacron.database.metrics import ERRORS, SECONDS, STATEMENTS
 from novacron.database.sqlite import store as module
 from novacron.database.sqlite.connection import open_reader, open_writer
 from novacron.database.sqlite.store import SqliteStore
@@ -23,7 +24,7 @@ from novacron.database.store import (
     DatabaseTransientError,
     DatabaseUnavailableError,
 )
-from tests.database.support import rows
+from tests.database.support import busy_writer, rows
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
@@ -61,11 +62,6 @@ async def test_a_cancelled_write_keeps_nothing(store: SqliteStore) -> None:
     with trio.fail_after(120), trio.move_on_after(0.05) as scope:
         await store.execute(f"INSERT INTO item (text) {ENDLESS}")
     assert scope.cancelled_caught
-    with trio.fail_after(120), trio.move_on_after(0.05) as scope:
-        async with store.transaction() as tx:
-            await tx.execute("INSERT INTO item (id) VALUES (1)")
-            await tx.execute(f"INSERT INTO item (text) {ENDLESS}")
-    assert scope.cancelled_caught
     assert await store.fetch_all("SELECT id FROM item") == []
     await store.execute("INSERT INTO item (id) VALUES (1)")
 
@@ -76,17 +72,6 @@ async def test_a_statement_past_its_deadline_is_interrupted_and_named(store: Sql
     assert "ran longer than 0.05 s" in str(caught.value)
     assert caught.value.key == "database.query_timeout"
     assert await store.fetch_one("SELECT 1") == (1,)
-
-
-async def test_a_deadline_in_a_transaction_ends_it_and_frees_the_writer(
-    store: SqliteStore,
-) -> None:
-    with trio.fail_after(120), pytest.raises(DatabaseLimitError):
-        async with store.transaction() as tx:
-            await tx.execute("INSERT INTO item (id) VALUES (1)")
-            await tx.fetch_one(ENDLESS, within=0.05)
-    assert await store.fetch_all("SELECT id FROM item") == []
-    await store.execute("INSERT INTO item (id) VALUES (2)")
 
 
 async def test_no_connection_is_ever_used_by_two_threads_at_once(
@@ -115,12 +100,8 @@ async def test_no_connection_is_ever_used_by_two_threads_at_once(
             with trio.move_on_after(0.001 * ((number + step) % 5)):
                 if number % 3 == 0:
                     await store.fetch_one(ENDLESS)
-                elif number % 3 == 1:
-                    await store.execute("INSERT INTO item (text) VALUES ('x')")
                 else:
-                    async with store.transaction() as tx:
-                        await tx.execute("INSERT INTO item (text) VALUES ('y')")
-                        await tx.fetch_one("SELECT count(*) FROM item")
+                    await store.execute("INSERT INTO item (text) VALUES ('x')")
 
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
@@ -128,7 +109,7 @@ async def test_no_connection_is_ever_used_by_two_threads_at_once(
                 nursery.start_soon(impatient, number)
     assert users
     assert clashes == []
-    assert not store._writer.in_transaction()
+    assert not store._writer._raw.in_transaction
     await store.execute("INSERT INTO item (text) VALUES ('last')")
 
 
@@ -168,7 +149,7 @@ async def test_the_line_of_waiting_calls_is_bounded(
             refused.append(error)
 
     with trio.fail_after(120):
-        async with trio.open_nursery() as nursery, store.transaction():
+        async with trio.open_nursery() as nursery, busy_writer(store):
             for _ in range(5):
                 nursery.start_soon(write)
             await trio.testing.wait_all_tasks_blocked()
@@ -206,9 +187,6 @@ async def test_a_lock_that_another_process_keeps_is_a_transient_error(tmp_path: 
         assert caught.value.retryable
         assert caught.value.key == "database.busy_timeout"
         assert "fuser" in caught.value.remedy
-        with pytest.raises(DatabaseTransientError):
-            async with store.transaction() as tx:
-                await tx.execute("INSERT INTO item (id) VALUES (1)")
         with trio.move_on_after(0.01) as scope:
             await store.execute("INSERT INTO item (id) VALUES (1)")
         assert scope.cancelled_caught
@@ -300,8 +278,7 @@ async def test_a_full_disk_is_named_and_nothing_is_lost(small_disk: Path) -> Non
         assert "no space is left" in str(caught.value)
         assert caught.value.key == "database.path"
         with pytest.raises(DatabaseFullError):
-            async with store.transaction() as tx:
-                await tx.execute("INSERT INTO item (text) VALUES (:t)", {"t": "x" * 300_000})
+            await store.execute("INSERT INTO item (text) VALUES (:t)", {"t": "x" * 300_000})
         assert await store.fetch_one("SELECT count(*) FROM item") == (written,)
         assert not store.damaged
     await store.close()
@@ -327,20 +304,25 @@ def test_a_reader_leaves_file_and_log_as_they_were(tmp_path: Path) -> None:
 
 
 async def test_the_writer_is_durable_and_checks_foreign_keys(store: SqliteStore) -> None:
-    async with store.transaction() as tx:
-        assert await tx.fetch_one("PRAGMA synchronous") == (2,)
-        assert await tx.fetch_one("PRAGMA foreign_keys") == (1,)
-        assert await tx.fetch_one("PRAGMA journal_mode") == ("wal",)
+    raw = store._writer._raw
+    assert raw is not None
+    for pragma, value in {"synchronous": 2, "foreign_keys": 1, "journal_mode": "wal"}.items():
+        assert raw.execute(f"PRAGMA {pragma}").fetchone() == (value,)
 
 
 async def test_statements_are_measured(store: SqliteStore) -> None:
-    before = module.STATEMENTS.values.get(("read",), 0.0)
-    failed = module.ERRORS.values.get(("database.invalid",), 0.0)
+    before = STATEMENTS.values.get(("read",), 0.0)
+    failed = ERRORS.values.get(("database.invalid",), 0.0)
     await store.fetch_one("SELECT 1")
     with pytest.raises(Exception, match="refused"):
         await store.fetch_one("SELECT")
-    assert module.STATEMENTS.values[("read",)] == before + 1
-    assert module.ERRORS.values[("database.invalid",)] == failed + 1
-    counts, seconds = module.SECONDS.values[("read",)]
+    assert STATEMENTS.values[("read",)] == before + 1
+    assert ERRORS.values[("database.invalid",)] == failed + 1
+    counts, seconds = SECONDS.values[("read",)]
     assert sum(counts) >= 1
     assert 0 < seconds < time.monotonic()
+
+
+async def test_readers_go_on_while_the_writer_is_busy(store: SqliteStore) -> None:
+    async with busy_writer(store):
+        assert await store.fetch_all("SELECT id FROM item") == []

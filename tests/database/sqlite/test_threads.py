@@ -16,12 +16,9 @@ import trio
 import trio.testing
 
 from novacron.database.sqlite import store as module
-from novacron.database.sqlite.calls import Hold, Item
 from novacron.database.sqlite.connection import Connection
-from novacron.database.sqlite.pool import ConnectionThread
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import (
-    DatabaseConflictError,
     DatabaseInvalidError,
     DatabaseLimitError,
     DatabaseUnavailableError,
@@ -29,6 +26,7 @@ from novacron.database.store import (
 )
 from tests.database.sqlite.test_store import ENDLESS, new_store
 from tests.database.sqlite.test_together import all_at_once, ids
+from tests.database.support import busy_writer
 
 
 @pytest.fixture
@@ -46,121 +44,6 @@ def hanging(store: SqliteStore, connection: Connection | None = None) -> threadi
     assert raw is not None
     raw.create_function("hang", 0, lambda: int(let_go.wait(60)))
     return let_go
-
-
-async def nobody_shares_the_writer(store: SqliteStore) -> None:
-    """Two transactions at once: the second one waits for the first."""
-    inside = 0
-
-    async def one() -> None:
-        nonlocal inside
-        async with store.transaction():
-            inside += 1
-            await trio.testing.wait_all_tasks_blocked()
-            assert inside == 1
-            inside -= 1
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(one)
-        nursery.start_soon(one)
-
-
-async def test_a_thread_that_is_given_back_while_it_hands_itself_over_is_nobodys_twice(
-    store: SqliteStore,
-) -> None:
-    handed_over, given_back = threading.Event(), threading.Event()
-
-    class Slow(deque[object]):
-        """As if the thread were not scheduled for a while after it handed a hold over."""
-
-        def append(self, item: object) -> None:
-            super().append(item)
-            if isinstance(item, Hold):
-                handed_over.set()
-                assert given_back.wait(60)
-
-    thread = store._writing._threads[0]
-    thread._done = Slow()  # type: ignore[assignment]
-
-    async def hold() -> None:
-        async with store.transaction():
-            pass
-        given_back.set()
-
-    with trio.fail_after(120):
-        async with trio.open_nursery() as nursery:
-            let_go = hanging(store)
-            nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (hang())")
-            await trio.testing.wait_all_tasks_blocked()
-            nursery.start_soon(hold)
-            await trio.testing.wait_all_tasks_blocked()
-            let_go.set()
-            # The loop has other work until the thread is there.
-            assert handed_over.wait(60)
-        await nobody_shares_the_writer(store)
-
-
-async def test_leaving_a_transaction_waits_for_a_first_statement_of_another_task(
-    store: SqliteStore,
-) -> None:
-    let_go = hanging(store)
-    with trio.fail_after(120):
-        async with trio.open_nursery() as nursery:
-
-            async def leave() -> None:
-                with contextlib.suppress(KeyError):
-                    async with store.transaction() as tx:
-                        nursery.start_soon(tx.execute, "INSERT INTO item (id) VALUES (hang())")
-                        await trio.testing.wait_all_tasks_blocked()
-                        raise KeyError
-
-            nursery.start_soon(leave)
-            await trio.testing.wait_all_tasks_blocked()
-            nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (2)")
-            await trio.testing.wait_all_tasks_blocked()
-            let_go.set()
-        assert await ids(store) == [2]
-        await nobody_shares_the_writer(store)
-
-
-async def test_leaving_a_stream_waits_for_a_first_batch_of_another_task(tmp_path: Path) -> None:
-    store = await new_store(tmp_path / "one.db", readers=1)
-    await store.fetch_one("SELECT 1")
-    let_go = hanging(store, store._readers[0])
-    with trio.fail_after(120):
-        async with trio.open_nursery() as nursery:
-
-            async def leave() -> None:
-                async with store.stream("SELECT hang() UNION ALL SELECT 2") as rows:
-                    nursery.start_soon(rows.__anext__)
-                    await trio.testing.wait_all_tasks_blocked()
-
-            nursery.start_soon(leave)
-            await trio.testing.wait_all_tasks_blocked()
-            assert store._reading.busy
-            let_go.set()
-        async with store.stream("SELECT 1"):
-            assert store._reading.busy, "the thread is there once"
-        await store.close()
-
-
-async def test_two_tasks_that_share_a_stream_get_each_row_once(store: SqliteStore) -> None:
-    async with store.transaction() as tx:
-        insert = "INSERT INTO item (id) VALUES (:id)"
-        await tx.execute_many(insert, [{"id": number} for number in range(100)])
-    seen: list[int] = []
-    with trio.fail_after(120):
-        async with store.stream("SELECT id FROM item", batch_rows=7) as rows:
-
-            async def read() -> None:
-                async for row in rows:
-                    seen.append(row[0])
-                    await trio.lowlevel.checkpoint()
-
-            async with trio.open_nursery() as nursery:
-                for _ in range(3):
-                    nursery.start_soon(read)
-    assert sorted(seen) == list(range(100))
 
 
 async def test_closing_while_a_thread_empties_the_line_answers_everybody(
@@ -193,20 +76,20 @@ async def test_closing_while_a_thread_empties_the_line_answers_everybody(
             await trio.testing.wait_all_tasks_blocked()
             nursery.start_soon(insert, "2")
             await trio.testing.wait_all_tasks_blocked()
-            store._writing._waiting = Slow(store._writing._waiting)  # type: ignore[assignment]
+            store._writing._queue = Slow(store._writing._queue)  # type: ignore[assignment]
             await store.close()
     assert len(answered) == 2
     assert store.statistics().connections == 0
 
 
-async def test_closing_twice_at_once_waits_for_whoever_holds_a_thread(
+async def test_closing_twice_at_once_waits_for_a_running_statement(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "CLOSE_GRACE", 5.0)
     interrupted: list[Connection] = []
     monkeypatch.setattr(Connection, "interrupt", interrupted.append)
     with trio.fail_after(120):
-        async with trio.open_nursery() as nursery, store.stream("SELECT 1"):
+        async with trio.open_nursery() as nursery, busy_writer(store):
             for _ in range(3):
                 nursery.start_soon(store.close)
                 await trio.testing.wait_all_tasks_blocked()
@@ -231,8 +114,7 @@ async def test_no_thread_to_be_had_is_a_limit_and_costs_no_connection(
                     await store.fetch_one("SELECT 1")
                 assert "TasksMax" in caught.value.remedy
                 with pytest.raises(DatabaseLimitError):
-                    async with store.transaction():
-                        raise AssertionError("not reached")
+                    await store.execute("VACUUM")
         assert await store.fetch_one("SELECT 1") == (1,)
         await store.close()
 
@@ -274,7 +156,7 @@ async def test_one_that_waited_and_then_ran_too_long_is_told_so(store: SqliteSto
 
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            async with store.transaction():
+            async with busy_writer(store):
                 nursery.start_soon(endless)
                 await trio.testing.wait_all_tasks_blocked()
             # SQLite looks up only when the loop has told it to stop, too.
@@ -287,39 +169,13 @@ async def test_the_number_of_those_that_wait_is_right_after_a_cancellation(
     store: SqliteStore,
 ) -> None:
     with trio.fail_after(120):
-        async with store.transaction(), trio.open_nursery() as nursery:
+        async with busy_writer(store), trio.open_nursery() as nursery:
             nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (1)")
-            nursery.start_soon(hold_the_writer, store)
+            nursery.start_soon(store.execute, "VACUUM")
             await trio.testing.wait_all_tasks_blocked()
             assert module.WAITING.values[()] == 2
             nursery.cancel_scope.cancel()
     assert module.WAITING.values[()] == 0
-
-
-async def hold_the_writer(store: SqliteStore) -> None:
-    async with store.transaction():
-        raise AssertionError("not reached")
-
-
-async def test_a_commit_that_was_cancelled_is_not_called_committed(
-    store: SqliteStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scope = trio.CancelScope()
-    plain = store.finish
-
-    async def finish(thread: ConnectionThread, item: Item) -> None:
-        scope.cancel()
-        await plain(thread, item)
-
-    monkeypatch.setattr(store, "finish", finish)
-    with scope:
-        async with store.transaction() as tx:
-            await tx.execute("INSERT INTO item (id) VALUES (1)")
-    assert scope.cancelled_caught
-    with pytest.raises(DatabaseConflictError) as caught:
-        await tx.fetch_one("SELECT 1")
-    assert caught.value.why == "it was rolled back"
-    assert await ids(store) == []
 
 
 class Raising(dict[str, Value]):
@@ -388,7 +244,7 @@ async def test_one_that_its_group_has_not_come_to_leaves_at_its_deadline(
     let_go = hanging(store)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            async with store.transaction():
+            async with busy_writer(store):
                 nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (hang())")
                 await trio.testing.wait_all_tasks_blocked()
                 for within in (0.1, 0.2):
@@ -420,7 +276,7 @@ async def test_one_that_is_slow_does_not_keep_the_answers_of_others(store: Sqlit
 
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            async with store.transaction():
+            async with busy_writer(store):
                 nursery.start_soon(insert, 1)
                 await trio.testing.wait_all_tasks_blocked()
                 nursery.start_soon(endless)

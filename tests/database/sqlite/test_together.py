@@ -16,9 +16,8 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.database.sqlite.calls import MAX_TOGETHER
-from novacron.database.sqlite.statements import is_change
-from novacron.database.sqlite.store import SqliteStore
+from novacron.database.sqlite.pool import MAX_GROUP
+from novacron.database.sqlite.store import SqliteStore, is_change
 from novacron.database.store import (
     DatabaseConflictError,
     DatabaseFullError,
@@ -28,7 +27,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
 )
 from tests.database.sqlite.test_store import ENDLESS, interrupt_early, new_store
-from tests.database.support import rows
+from tests.database.support import busy_writer, rows
 
 INSERT = "INSERT INTO item (id, text) VALUES (:id, 'x')"
 
@@ -43,7 +42,7 @@ async def store(tmp_path: Path) -> AsyncIterator[SqliteStore]:
 @pytest.fixture(autouse=True)
 def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine that is busy with something else must not tear apart what goes together here."""
-    monkeypatch.setattr("novacron.database.sqlite.calls.TOGETHER_SECONDS", 1000.0)
+    monkeypatch.setattr("novacron.database.sqlite.pool.GROUP_SECONDS", 1000.0)
 
 
 @contextmanager
@@ -52,7 +51,7 @@ def watched(store: SqliteStore) -> Iterator[list[str]]:
     said: list[str] = []
     raw = store._writer._raw
     assert raw is not None
-    raw.set_trace_callback(said.append)
+    raw.set_trace_callback(lambda text: text == "SELECT hold()" or said.append(text))
     yield said
     raw.set_trace_callback(None)
 
@@ -68,7 +67,7 @@ async def all_at_once(store: SqliteStore, *works: Callable[[], Awaitable[object]
             found[place] = error
 
     with trio.fail_after(120):
-        async with trio.open_nursery() as nursery, store.transaction():
+        async with trio.open_nursery() as nursery, busy_writer(store):
             for place in range(len(works)):
                 nursery.start_soon(one, place)
                 await trio.testing.wait_all_tasks_blocked()
@@ -94,7 +93,7 @@ async def test_what_waits_is_committed_together(store: SqliteStore) -> None:
     assert [text.split()[0] for text in said] == ["BEGIN", *["INSERT"] * 5, "COMMIT"]
     assert await ids(store) == list(range(5))
     statistics = store.statistics()
-    assert statistics.writes == 1 + 5, "each is counted, and so is the table"
+    assert statistics.writes == 2 + 5, "each is counted, and so are the table and the hold"
 
 
 async def test_one_alone_is_no_transaction_of_several(store: SqliteStore) -> None:
@@ -104,7 +103,7 @@ async def test_one_alone_is_no_transaction_of_several(store: SqliteStore) -> Non
 
 
 async def test_there_is_an_end_to_what_goes_together(store: SqliteStore) -> None:
-    many = MAX_TOGETHER + 3
+    many = MAX_GROUP + 3
     with watched(store) as said:
         found = await all_at_once(store, *[insert(store, n) for n in range(many)])
     assert found == [1] * many
@@ -186,22 +185,9 @@ def test_what_is_a_change(sql: str, change: bool) -> None:
 
 
 async def test_the_line_keeps_its_order(store: SqliteStore) -> None:
-    async def block() -> object:
-        async with store.transaction() as tx:
-            row = await tx.fetch_one("SELECT count(*) FROM item")
-            await tx.execute(INSERT, {"id": 100})
-            return row
-
-    works: list[Callable[[], Awaitable[object]]] = [
-        insert(store, 1),
-        insert(store, 2),
-        block,
-        insert(store, 3),
-    ]
-    with watched(store) as said:
-        found = await all_at_once(store, *works)
-    assert found == [1, 1, (2,), 1]
-    assert [text.split()[0] for text in said].count("BEGIN") == 2
+    count = partial(store.execute, "CREATE TABLE seen AS SELECT count(*) FROM item")
+    await all_at_once(store, insert(store, 1), insert(store, 2), count, insert(store, 3))
+    assert await store.fetch_all("SELECT * FROM seen") == [(2,)]
 
 
 # --- Cut short -----------------------------------------------------------------------------------
@@ -222,7 +208,7 @@ async def test_a_cancelled_one_is_cut_and_the_others_stay(store: SqliteStore) ->
 
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            async with store.transaction():
+            async with busy_writer(store):
                 for number in (1, 2):
                     nursery.start_soon(write, number)
                 await trio.testing.wait_all_tasks_blocked()
@@ -240,7 +226,7 @@ async def test_a_cancelled_one_is_cut_and_the_others_stay(store: SqliteStore) ->
 
 async def test_one_that_was_cancelled_in_the_line_is_not_done(store: SqliteStore) -> None:
     with trio.fail_after(120):
-        async with trio.open_nursery() as nursery, store.transaction():
+        async with trio.open_nursery() as nursery, busy_writer(store):
             nursery.start_soon(store.execute, INSERT, {"id": 1})
             with trio.move_on_after(0.02) as scope:
                 await _in_a_task(lambda: store.execute(INSERT, {"id": 2}))
@@ -280,9 +266,7 @@ async def test_the_line_has_a_deadline_though_the_thread_hangs(store: SqliteStor
             with pytest.raises(DatabaseLimitError) as caught:
                 await store.execute(INSERT, {"id": 5}, within=0.05)
             assert "no connection became free within 0.05 s" in str(caught.value)
-            with pytest.raises(DatabaseLimitError):
-                async with store.transaction(within=0.05):
-                    raise AssertionError("not reached")
+            assert caught.value.key == "database.query_timeout"
             assert store.statistics().waiting == 0
             let_go.set()
     assert await ids(store) == [1]
@@ -342,8 +326,7 @@ async def test_a_lock_of_another_process_is_waited_for_by_each(tmp_path: Path) -
             found.append(type(error))
 
     with trio.fail_after(120):
-        # The block has the writer's turn and no lock yet: it has said nothing.
-        async with trio.open_nursery() as nursery, store.transaction():
+        async with trio.open_nursery() as nursery, busy_writer(store):
             for number in (1, 2):
                 nursery.start_soon(write, number)
             await trio.testing.wait_all_tasks_blocked()
@@ -436,12 +419,7 @@ async def test_any_mixture_keeps_what_was_acknowledged_and_nothing_that_failed(
     async def one(number: int, kind: int, patience: float) -> None:
         with trio.move_on_after(0.03 * patience if kind == 0 else 20):
             try:
-                if kind == 1:
-                    async with store.transaction() as tx:
-                        await tx.execute(INSERT, {"id": number})
-                        if patience < 0.3:
-                            raise KeyError
-                elif kind == 2 and patience < 0.5:
+                if kind == 2 and patience < 0.5:
                     await store.execute("INSERT OR ROLLBACK INTO item (id) VALUES (-1)")
                 elif kind == 3 and patience < 0.2:
                     with trio.move_on_after(0.002):
@@ -449,7 +427,7 @@ async def test_any_mixture_keeps_what_was_acknowledged_and_nothing_that_failed(
                     return
                 else:
                     await store.execute(INSERT, {"id": number})
-            except (KeyError, DatabaseConflictError):
+            except DatabaseConflictError:
                 refused.add(number)
             else:
                 kept.add(number)
@@ -462,7 +440,5 @@ async def test_any_mixture_keeps_what_was_acknowledged_and_nothing_that_failed(
                 if chance.random() < 0.2:
                     await trio.sleep(0.001)
     found = set(await ids(store)) - {-1}
-    assert kept <= found
     assert not refused & found
-    # Whoever was cancelled is in one or the other state; nobody else is missing.
-    assert found - kept <= {number for number, kind, _ in plans if kind == 0}
+    assert found == kept, "a call that was cancelled changed nothing"

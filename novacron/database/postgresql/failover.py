@@ -1,4 +1,4 @@
-"""A look at the servers that are not in use, where several are named.
+"""Watches the servers that are not in use, and moves the pool to one that was promoted.
 
 A server that takes changes on a newer timeline has been promoted beside the one in use, which nobody has
 stopped, and is used from then on.
@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Callable
 
 import trio
 
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial_one
-from novacron.database.postgresql.lineage import Lineage, beside
-from novacron.database.postgresql.target import Endpoint, Target
+from novacron.database.postgresql.pool import Pool
+from novacron.database.postgresql.target import Endpoint
+from novacron.database.postgresql.timeline import Timeline, beside
 from novacron.database.store import DatabaseStaleError
 from novacron.errors import NovaCronError
 
@@ -30,22 +30,10 @@ LOOK_PAUSE = 1.0
 """Least seconds between two such looks."""
 
 
-class Lookout:
-    """
-    Args:
-      present: The server in use; None while there is none, and no look makes sense.
-      adopt: Takes over a connection to a server that is to be used from now on.
-    """
-
-    def __init__(
-        self,
-        target: Target,
-        present: Callable[[], Endpoint | None],
-        adopt: Callable[[Connection], None],
-    ) -> None:
-        self._target = target
-        self._present = present
-        self._adopt = adopt
+class FailoverMonitor:
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._target = pool.target
         self._doubt = trio.Event()
         self.rival: DatabaseStaleError | None = None
         """Another server that takes changes, as of the last look."""
@@ -54,21 +42,21 @@ class Lookout:
         """There is doubt that the server in use is still the one to use: look soon."""
         self._doubt.set()
 
-    async def keep(self) -> None:
+    async def watch(self) -> None:
         """Look now and then, until cancelled."""
         while True:
             await trio.sleep(LOOK_PAUSE)
             with trio.move_on_after(LOOK_EVERY * random.uniform(0.75, 1.25)):
                 await self._doubt.wait()
             self._doubt = trio.Event()
-            present = self._present()
+            present = self._pool.in_use()
             if present is not None:
                 await self._look(present)
 
     async def _look(self, present: Endpoint) -> None:
         rival: DatabaseStaleError | None = None
         for endpoint in self._target.endpoints:
-            used = self._target.lineages.newest
+            used = self._target.timelines.newest
             if endpoint == present or used is None:
                 continue
             try:
@@ -78,8 +66,8 @@ class Lookout:
                 continue
             except NovaCronError:
                 continue
-            found = connection.lineage
-            if found is not None and used.is_older(found) and self._present() is not None:
+            found = connection.timeline
+            if found is not None and used.is_older(found) and self._pool.in_use() is not None:
                 self._move(connection, present)
                 rival = None
                 break
@@ -90,7 +78,7 @@ class Lookout:
             logger.warning("another PostgreSQL takes changes", extra={"why": str(rival)})
         self.rival = rival
 
-    async def _is_beside(self, found: Lineage, present: Endpoint) -> bool:
+    async def _is_beside(self, found: Timeline, present: Endpoint) -> bool:
         """Whether that is another server than the one in use, which may have several names. That one is
         asked as well: it may have been restarted since."""
         try:
@@ -98,11 +86,11 @@ class Lookout:
         except NovaCronError:
             return False
         connection.close()
-        return connection.lineage is not None and connection.lineage.is_beside(found)
+        return connection.timeline is not None and connection.timeline.is_beside(found)
 
     def _move(self, connection: Connection, present: Endpoint) -> None:
         logger.warning(
             "another PostgreSQL was promoted; it is used from now on",
             extra={"server": connection.where, "was": present.address},
         )
-        self._adopt(connection)
+        self._pool.adopt(connection)

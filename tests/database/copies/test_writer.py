@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from novacron.database.copies import writing
+from novacron.database.copies import writer
 from novacron.database.copies.tables import BackupExistsError, BackupInvalidError
-from novacron.database.copies.writing import unused_name, write_backup
+from novacron.database.copies.writer import unused_name, write_backup
 from novacron.database.store import DatabaseFullError, DatabaseUnavailableError
 from tests.database.copies.support import Values, quiet, read_all
 
@@ -41,8 +41,8 @@ def file_system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
     if request.param != "anonymous":
-        monkeypatch.setattr(writing.os, "open", without_anonymous)
-    monkeypatch.setattr(writing.os, "link", no_link if "links" in request.param else real_link)
+        monkeypatch.setattr(writer.os, "open", without_anonymous)
+    monkeypatch.setattr(writer.os, "link", no_link if "links" in request.param else real_link)
     return str(request.param)
 
 
@@ -56,7 +56,7 @@ def test_a_backup_is_the_only_file_that_appears(place: Path, file_system: str) -
 # Where there are no links, nothing refuses to replace.
 @pytest.mark.parametrize("file_system", ["anonymous", "named"], indirect=True)
 def test_a_file_that_appears_meanwhile_is_not_replaced(place: Path, file_system: str) -> None:
-    def interfere(step: str, rows: int, total: int, size: int) -> None:
+    def interfere(step: str, rows: int = 0, total: int = 0, size: int = 0) -> None:
         (place / "b").write_text("precious")
 
     with pytest.raises(BackupExistsError):
@@ -66,7 +66,7 @@ def test_a_file_that_appears_meanwhile_is_not_replaced(place: Path, file_system:
 
 
 def test_whatever_stops_it_nothing_stays(place: Path, file_system: str) -> None:
-    def stop(step: str, rows: int, total: int, size: int) -> None:
+    def stop(step: str, rows: int = 0, total: int = 0, size: int = 0) -> None:
         if rows > 500:
             raise KeyboardInterrupt
 
@@ -76,7 +76,7 @@ def test_whatever_stops_it_nothing_stays(place: Path, file_system: str) -> None:
 
 
 def test_killed_it_leaves_nothing(place: Path) -> None:
-    def kill(step: str, rows: int, total: int, size: int) -> None:
+    def kill(step: str, rows: int = 0, total: int = 0, size: int = 0) -> None:
         if rows > 500:
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -113,7 +113,7 @@ def test_a_snapshot_that_does_not_hold_is_noticed(place: Path) -> None:
 def test_a_value_that_is_too_large_for_the_format_is_refused(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writing, "MAX_CONTENT", 2000)
+    monkeypatch.setattr(writer, "MAX_CONTENT", 2000)
     with pytest.raises(BackupInvalidError, match="a row of a cannot be put into a backup"):
         write_backup(Values(CONTENT), place / "b", "1", quiet)
     assert list(place.iterdir()) == []

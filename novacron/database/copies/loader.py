@@ -27,7 +27,7 @@ class Loaded(Record):
     table: str
     rows: int
     checksum: str
-    """Of its rows in any order, see :class:`~novacron.database.copies.tables.Sum`."""
+    """Independent of the order of its rows, see :class:`~novacron.database.copies.tables.Sum`."""
 
 
 def check_revision(snapshot: Snapshot) -> None:
@@ -55,28 +55,35 @@ def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[L
       BackupInvalidError: the tables are not those of the schema, or rows do not fit into them.
       DatabaseCorruptError: what was read back is not what was written.
     """
-    report("making the tables", 0, sum(table.rows for table in snapshot.tables), 0)
-    theirs = destination.prepare(snapshot.revision)
+    total = sum(table.rows for table in snapshot.tables)
+    report("making the tables", 0, total)
+    theirs = {table.name: table for table in destination.prepare()}
     for table in snapshot.tables:
         _compare(snapshot, table, theirs.get(table.name))
-    total = 2 * sum(table.rows for table in snapshot.tables)
     done = 0
-    sums: list[tuple[Table, Sum]] = []
-    for table in snapshot.tables:
+
+    def new_sum(table: Table) -> Sum:
         # The kinds are the destination's, so that both sides are read in the same way.
-        found = Sum(_kinds(table, theirs[table.name]))
-        rows = _reported(
-            found.over(snapshot.rows(table)), f"filling {table.name}", done, total, report
-        )
-        destination.load(table, rows)
-        done += found.rows
-        sums.append((table, found))
+        kinds = {column.name: column.kind for column in theirs[table.name].columns}
+        return Sum([kinds[column.name] for column in table.columns])
+
+    def summed(rows: Iterator[Row], into: Sum, step: str) -> Iterator[Row]:
+        nonlocal done
+        for row in rows:
+            into.add(row)
+            done += 1
+            if done % _EVERY == 0:
+                report(step, done, 2 * total)
+            yield row
+        report(step, done, 2 * total)
+
+    sums = [(table, new_sum(table)) for table in snapshot.tables]
     for table, written in sums:
-        back = Sum(_kinds(table, theirs[table.name]))
-        steps = _reported(destination.rows(table), f"comparing {table.name}", done, total, report)
-        for row in steps:
-            back.add(row)
-        done += back.rows
+        destination.load(table, summed(snapshot.rows(table), written, f"filling {table.name}"))
+    for table, written in sums:
+        back = new_sum(table)
+        for _row in summed(destination.rows(table), back, f"comparing {table.name}"):
+            pass
         if (back.rows, back.value) != (written.rows, written.value):
             raise DatabaseCorruptError(
                 f"{destination.place} does not keep what is written to it",
@@ -85,11 +92,6 @@ def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[L
                 remedy="nothing was changed; look at the disk and the memory below it",
             )
     return [Loaded(table.name, found.rows, found.text) for table, found in sums]
-
-
-def _kinds(table: Table, theirs: Table) -> list[str]:
-    kinds = {column.name: column.kind for column in theirs.columns}
-    return [kinds[column.name] for column in table.columns]
 
 
 def _compare(snapshot: Snapshot, table: Table, theirs: Table | None) -> None:
@@ -108,15 +110,3 @@ def _compare(snapshot: Snapshot, table: Table, theirs: Table | None) -> None:
         why=why,
         remedy=remedy,
     )
-
-
-def _reported(
-    rows: Iterator[Row], step: str, done: int, total: int, report: Report
-) -> Iterator[Row]:
-    count = 0
-    for row in rows:
-        count += 1
-        if count % _EVERY == 0:
-            report(step, done + count, total, 0)
-        yield row
-    report(step, done + count, total, 0)

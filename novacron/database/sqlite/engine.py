@@ -1,4 +1,4 @@
-"""The life of a node's SQLite file: opened, checked and migrated at boot, looked at while it serves."""
+"""SQLite's lifecycle: open, check and migrate the file at boot, and watch its health afterwards."""
 
 from __future__ import annotations
 
@@ -6,24 +6,20 @@ import contextlib
 import logging
 import time
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
 
 from novacron.component import HEALTHY, Health, HealthDepth, HealthState
-from novacron.database.life import Surroundings
+from novacron.database.engine import COMPONENT, HEARTBEAT, Dependencies, Engine
 from novacron.database.schema import revisions
 from novacron.database.sqlite.backup import make_backup, prune_backups
-from novacron.database.sqlite.opening import (
-    Opening,
-    Plan,
-    explain_os_error,
-    file_place,
-    fill,
-    open_database,
-    suspicion,
-)
+from novacron.database.sqlite.errors import damaged
+from novacron.database.sqlite.files import file_id, suspect_marker
+from novacron.database.sqlite.schema import fill, upgrade
+from novacron.database.sqlite.startup import Opening, Plan, file_errors, open_database
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseCorruptError, DatabaseLimitError
 from novacron.errors import DatabaseError
@@ -34,24 +30,19 @@ BACKGROUND_CHECK_SECONDS = 3600.0
 """Longest time the check of a large file may take; at the 50 MB/s of a slow disk this is 180 GB."""
 
 
-class SqliteLife:
-    """A :class:`~novacron.database.life.Life`."""
-
-    def __init__(self, path: Path, around: Surroundings) -> None:
+class SqliteEngine(Engine[SqliteStore]):
+    def __init__(self, path: Path, dependencies: Dependencies) -> None:
+        super().__init__(dependencies)
         self._path = path
-        self._around = around
-        self._settings = around.settings
-        self._store: SqliteStore | None = None
         self._suspect = False
-        self._place: tuple[int, int] | None = None
+        self._file_id: tuple[int, int] | None = None
         self._losses: list[str] = []
-        self.complete = trio.Event()
 
     async def open(self, nursery: trio.Nursery) -> SqliteStore:
         plan = Plan(
             path=self._path,
-            data=self._around.data,
-            node_id=self._around.identity.node_id,
+            data=self._dependencies.data,
+            node_id=self._dependencies.identity.node_id,
             check=self._settings.integrity_check,
             busy_timeout=self._settings.busy_timeout,
             thorough=self._suspect,
@@ -62,11 +53,11 @@ class SqliteLife:
             opening = await self._migrate(plan, opening)
         self._suspect = False
         for notice in opening.notices:
-            self._around.node.warn(notice)
+            self._dependencies.node.warn(notice)
             logger.warning(notice, extra={"path": str(plan.path)})
-        # Kept over restarts of the component: whoever runs this node has to learn of it.
+        # Kept over restarts of the component: the operator has to learn of it.
         self._losses += opening.notices
-        self._place = opening.place
+        self._file_id = opening.file_id
         store = SqliteStore(
             plan.path,
             readers=self._settings.readers,
@@ -89,18 +80,15 @@ class SqliteLife:
             if self._suspect:
                 await trio.to_thread.run_sync(_note_suspicion, store.path)
 
-    async def health(self, depth: HealthDepth) -> Health:
+    async def health(self, store: SqliteStore, depth: HealthDepth) -> Health:
         """Healthy says that nothing is known to be wrong. What was lost at the boot of this
         process stays in the answer until it ends."""
-        health = await self._look(depth)
+        health = await self._check(store, depth)
         if health.state is HealthState.HEALTHY and self._losses:
             return Health(HealthState.DEGRADED, "; ".join(self._losses), health.details)
         return health
 
-    async def _look(self, depth: HealthDepth) -> Health:
-        store = self._store
-        if store is None:
-            return Health(HealthState.UNKNOWN, "not open")
+    async def _check(self, store: SqliteStore, depth: HealthDepth) -> Health:
         if store.damaged or self._suspect:
             return Health(HealthState.UNHEALTHY, f"the database {store.path} is damaged")
         if depth is HealthDepth.SHALLOW:
@@ -109,7 +97,9 @@ class SqliteLife:
         seconds = depth.deadline * 0.8
         started = time.perf_counter()
         try:
-            if await trio.to_thread.run_sync(file_place, store.path) != self._place:
+            with file_errors(store.path):
+                found = await trio.to_thread.run_sync(file_id, store.path)
+            if found != self._file_id:
                 return Health(
                     HealthState.UNHEALTHY,
                     f"the database {store.path} was moved, deleted or replaced while the node "
@@ -119,16 +109,14 @@ class SqliteLife:
             await self._beat(store, seconds)
             details: dict[str, Any] = {"seconds": round(time.perf_counter() - started, 6)}
             if depth is HealthDepth.FULL:
-                return await self._look_at_pages(store, seconds - details["seconds"], details)
+                return await self._check_pages(store, seconds - details["seconds"], details)
             return Health(HealthState.HEALTHY, "reads and writes", details)
         except DatabaseLimitError as error:
             return Health(HealthState.DEGRADED, str(error))
         except DatabaseError as error:
             return Health(HealthState.UNHEALTHY, str(error))
-        except OSError as error:
-            return Health(HealthState.UNHEALTHY, str(explain_os_error(error, store.path)))
 
-    async def _look_at_pages(
+    async def _check_pages(
         self, store: SqliteStore, seconds: float, details: dict[str, Any]
     ) -> Health:
         try:
@@ -144,10 +132,8 @@ class SqliteLife:
             return Health(HealthState.UNHEALTHY, "; ".join(findings[:3]), details)
         return Health(HealthState.HEALTHY, "reads and writes", details)
 
-    def statistics(self) -> Mapping[str, Any]:
-        if self._store is None:
-            return {}
-        return {"path": str(self._store.path), **self._store.statistics()._asdict()}
+    def describe(self, store: SqliteStore) -> Mapping[str, Any]:
+        return {"path": str(store.path)}
 
     async def _migrate(self, plan: Plan, opening: Opening) -> Opening:
         """Back up, note how to undo, migrate, open again."""
@@ -155,9 +141,13 @@ class SqliteLife:
         try:
             self._report(f"migrating the database from version {current or 'none'} to {newest}")
             if current is not None:
-                backup = await trio.to_thread.run_sync(self._back_up, opening, plan, current)
-                await self._around.undo.record(
-                    self._around.name,
+                back_up = partial(make_backup, progress=self._report_from_thread)
+                with file_errors(plan.path):
+                    backup = await trio.to_thread.run_sync(
+                        back_up, opening.reader, plan.path, current
+                    )
+                await self._dependencies.undo.record(
+                    COMPONENT,
                     "restore_backup",
                     {"database": str(plan.path), "backup": str(backup), "revision": current},
                 )
@@ -177,39 +167,17 @@ class SqliteLife:
         if current is None:
             fill(plan.path, plan.node_id)
             return open_database(plan)
-        from novacron.database.sqlite.migrate import upgrade
-
         upgrade(plan.path)
         # The copy just made is still needed to undo this boot, whatever is configured.
         prune_backups(plan.path, max(1, self._settings.backups))
         return open_database(plan)
 
-    def _back_up(self, opening: Opening, plan: Plan, revision: str) -> Path:
-        try:
-            return make_backup(
-                opening.reader, plan.path, revision, progress=self._report_from_thread
-            )
-        except OSError as error:
-            raise explain_os_error(error, plan.path) from error
-
     async def _beat(self, store: SqliteStore, seconds: float) -> None:
         """A real write and a real read, of a row that is there for this."""
-        await store.execute(
-            "INSERT INTO node_heartbeat (node_id, boot_id, beat) VALUES (:node_id, :boot_id, :beat)"
-            " ON CONFLICT (node_id) DO UPDATE SET boot_id = excluded.boot_id, beat = excluded.beat",
-            {
-                "node_id": self._around.identity.node_id,
-                "boot_id": self._around.node.boot_id,
-                "beat": time.time(),
-            },
-            within=seconds,
-        )
-        row = await store.fetch_one(
-            "SELECT boot_id FROM node_heartbeat WHERE node_id = :node_id",
-            {"node_id": self._around.identity.node_id},
-            within=seconds,
-        )
-        if row != (self._around.node.boot_id,):
+        beat = self._heartbeat()
+        await store.execute(HEARTBEAT, beat, within=seconds)
+        read = "SELECT boot_id FROM node_heartbeat WHERE node_id = :node_id"
+        if await store.fetch_one(read, beat, within=seconds) != (beat["boot_id"],):
             raise DatabaseCorruptError(
                 f"the database {store.path} does not keep what is written",
                 why="the heartbeat read back is not the one written",
@@ -222,15 +190,7 @@ class SqliteLife:
         findings = await store.check(within=BACKGROUND_CHECK_SECONDS)
         if findings:
             self._suspect = True
-            raise DatabaseCorruptError(
-                f"the database {store.path} is damaged",
-                why="; ".join(findings[:3]),
-                remedy="restart the node: it sets the file aside, keeps it, and restores a backup",
-                key="database.path",
-            )
-
-    def _report(self, message: str) -> None:
-        self._around.progress.advance(self._around.name, message, extend=10.0)
+            raise damaged(store.path, "; ".join(findings[:3]))
 
     def _report_from_thread(self, message: str) -> None:
         trio.from_thread.run_sync(self._report, message)
@@ -240,4 +200,4 @@ def _note_suspicion(path: Path) -> None:
     # Without room for it the restart within this process still knows, and a new process finds out
     # by its check.
     with contextlib.suppress(OSError):
-        suspicion(path).touch(mode=0o600)
+        suspect_marker(path).touch(mode=0o600)

@@ -15,6 +15,14 @@ from typing import BinaryIO
 
 import msgpack  # type: ignore[import-untyped]
 
+from novacron.database.copies.backup_format import (
+    BATCH_BYTES,
+    LENGTH,
+    MAX_CONTENT,
+    MAX_ITEMS,
+    Header,
+    encode_header,
+)
 from novacron.database.copies.tables import (
     BackupExistsError,
     BackupInvalidError,
@@ -23,14 +31,7 @@ from novacron.database.copies.tables import (
     Snapshot,
     Table,
 )
-from novacron.database.copies.wire import (
-    BATCH_BYTES,
-    LENGTH,
-    MAX_CONTENT,
-    MAX_ITEMS,
-    Header,
-    encode_header,
-)
+from novacron.database.sqlite.files import stamped_name
 from novacron.database.store import DatabaseFullError, DatabaseUnavailableError
 from novacron.durable import fsync_directory, make_directory
 from novacron.errors import DatabaseError
@@ -49,7 +50,7 @@ class Backup(Record):
     size: int
     """Bytes."""
     sha256: str
-    """The one at its end, over everything before it."""
+    """The checksum at its end, over everything before it."""
 
 
 def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -> Backup:
@@ -79,7 +80,7 @@ def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -
             os.fsync(file.fileno())
             size = file.tell()
     except OSError as error:
-        raise explain(error, path) from error
+        raise _unwritable(error, path) from error
     return Backup(path, header, size, digest)
 
 
@@ -88,13 +89,11 @@ def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -
 
     hashed = hashlib.sha256()
     compress = zstandard.ZstdCompressor(level=LEVEL, write_content_size=True).compress
-    done = size = 0
+    done = 0
 
     def put(data: bytes) -> None:
-        nonlocal size
         hashed.update(data)
         file.write(data)
-        size += len(data)
 
     put(encode_header(header))
     for index, table in enumerate(header.tables):
@@ -104,7 +103,7 @@ def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -
             put(LENGTH.pack(len(frame)))
             put(frame)
             count += rows
-            report(f"writing {table.name}", done + count, header.rows, size)
+            report(f"writing {table.name}", done + count, header.rows, file.tell())
         if count != table.rows:
             raise BackupInvalidError(
                 f"the backup of {snapshot.place} would not be consistent",
@@ -160,13 +159,8 @@ def unused_name(directory: Path, stem: str) -> Path:
     try:
         make_directory(directory)
     except OSError as error:
-        raise explain(error, directory) from error
-    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    path, attempt = directory / f"{stem}-{stamp}.ncb", 0
-    while os.path.lexists(path):
-        attempt += 1
-        path = directory / f"{stem}-{stamp}.{attempt}.ncb"
-    return path
+        raise _unwritable(error, directory) from error
+    return stamped_name(directory, f"{stem}-", ".ncb")
 
 
 @contextmanager
@@ -227,8 +221,7 @@ def _exists(path: Path) -> BackupExistsError:
     )
 
 
-def explain(error: OSError, path: Path) -> DatabaseError:
-    """What to raise for *error*, met while *path* was written."""
+def _unwritable(error: OSError, path: Path) -> DatabaseError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
         return DatabaseFullError(
             f"the backup {path} cannot be written",

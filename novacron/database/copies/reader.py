@@ -1,18 +1,17 @@
-"""Reads a backup file, which may be anything: nothing in it is believed before it was checked."""
+"""Reads a backup file, and trusts nothing in it before it is checked."""
 
 from __future__ import annotations
 
 import hashlib
 import os
+import stat
 from collections.abc import Iterator
 from pathlib import Path
-from types import TracebackType
-from typing import Any, BinaryIO, Final, Self
+from typing import Any, Final
 
 import msgpack  # type: ignore[import-untyped]
 
-from novacron.database.copies.tables import BackupInvalidError, Owner, Report, Row, Table
-from novacron.database.copies.wire import (
+from novacron.database.copies.backup_format import (
     DIGEST_BYTES,
     LENGTH,
     MAGIC,
@@ -24,7 +23,17 @@ from novacron.database.copies.wire import (
     Header,
     decode_header,
 )
-from novacron.database.store import DatabaseUnavailableError
+from novacron.database.copies.sqlite_tables import SqliteSnapshot
+from novacron.database.copies.tables import (
+    BackupInvalidError,
+    Owner,
+    Report,
+    Row,
+    Table,
+    read_errors,
+)
+from novacron.database.sqlite.files import SQLITE_MAGIC
+from novacron.database.store import DatabaseUnavailableError, closed_on_error
 
 _INTEGERS: Final = range(-(2**63), 2**63)
 
@@ -45,20 +54,10 @@ class BackupFile:
         """
         self.path = path
         self.place = str(path)
-        try:
-            self._file: BinaryIO = open(path, "rb")  # noqa: SIM115
-        except OSError as error:
-            raise unreadable(path, error) from error
-        try:
+        self._hash = hashlib.sha256()
+        with read_errors(path), closed_on_error(path.open("rb")) as self._file:
             self.size = os.fstat(self._file.fileno()).st_size
-            self._hash = hashlib.sha256()
             self.header = self._read_header()
-        except OSError as error:
-            self._file.close()
-            raise unreadable(path, error) from error
-        except BaseException:
-            self._file.close()
-            raise
         self.engine = self.header.engine
         self.revision = self.header.revision
         self.owner: Owner | None = self.header.owner
@@ -70,17 +69,6 @@ class BackupFile:
 
     def close(self) -> None:
         self._file.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
 
     def verify(self, report: Report) -> None:
         """Read everything: every row is well-formed, the tables have the rows that the header says,
@@ -115,8 +103,7 @@ class BackupFile:
         prefix = self._file.read(PREFIX.size)
         if not prefix.startswith(MAGIC):
             raise self._invalid("it does not begin as a backup does")
-        if len(prefix) < PREFIX.size:
-            raise self._cut()
+        prefix += self._take(PREFIX.size - len(prefix))
         _magic, version, reserved, length = PREFIX.unpack(prefix)
         if version != VERSION:
             raise BackupInvalidError(
@@ -126,9 +113,7 @@ class BackupFile:
             )
         if reserved or length > MAX_HEADER:
             raise self._invalid("its beginning is damaged")
-        packed = self._file.read(length)
-        if len(packed) < length:
-            raise self._cut()
+        packed = self._take(length)
         try:
             header = decode_header(packed)
         except ValueError as error:
@@ -139,10 +124,8 @@ class BackupFile:
 
     def _checked_frames(self) -> Iterator[tuple[int, list[Row]]]:
         """Index of the table and rows, to the end of the file, which is checked before this ends."""
-        try:
+        with read_errors(self.path):
             yield from self._read_frames()
-        except OSError as error:
-            raise unreadable(self.path, error) from error
 
     def _read_frames(self) -> Iterator[tuple[int, list[Row]]]:
         import zstandard
@@ -217,11 +200,8 @@ class BackupFile:
     def _take(self, count: int) -> bytes:
         data = self._file.read(count)
         if len(data) < count:
-            raise self._cut()
+            raise self._invalid("it is cut short")
         return data
-
-    def _cut(self) -> BackupInvalidError:
-        return self._invalid("it is cut short")
 
     def _invalid(self, why: str) -> BackupInvalidError:
         return BackupInvalidError(
@@ -231,9 +211,29 @@ class BackupFile:
         )
 
 
-def unreadable(path: Path, error: OSError) -> DatabaseUnavailableError:
-    return DatabaseUnavailableError(
-        f"cannot read {path}",
-        why=error.strerror or type(error).__name__,
-        remedy="name a file that is there and that you may read",
+def open_file(path: Path, *, busy_timeout: float) -> BackupFile | SqliteSnapshot:
+    """Open a backup or a SQLite database, told apart by their first bytes. The caller closes it.
+
+    Raises:
+      DatabaseError: it is neither, or not usable; says why.
+    """
+    with read_errors(path):
+        # A pipe cannot be read twice, and might never be written to.
+        if not stat.S_ISREG(os.stat(path).st_mode) and not path.is_dir():
+            raise DatabaseUnavailableError(
+                f"cannot read {path}",
+                why="it is no regular file, and what is checked first is read again",
+                remedy="copy it to a file, and name that",
+            )
+        with open(path, "rb") as file:
+            head = file.read(len(SQLITE_MAGIC))
+    if head.startswith(MAGIC[: len(head)]) and head:
+        return BackupFile(path)
+    if head == SQLITE_MAGIC:
+        return SqliteSnapshot(path, busy_timeout=busy_timeout)
+    raise BackupInvalidError(
+        f"{path} is no backup",
+        why="it is empty" if not head else "it is neither a backup of NovaCron's nor a SQLite file",
+        remedy="name a file that “novacron database backup” wrote, or a copy of a node's "
+        "novacron.db",
     )

@@ -1,0 +1,223 @@
+"""An operator's work on the PostgreSQL database of a cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from novacron import __version__
+from novacron.database.copies.loader import check_revision, load
+from novacron.database.copies.operations import (
+    Migrated,
+    Occupant,
+    Operations,
+    Restored,
+    Verification,
+)
+from novacron.database.copies.postgresql_checks import verify_postgresql
+from novacron.database.copies.postgresql_tables import (
+    SNAPSHOT_MODE,
+    PostgresqlDestination,
+    PostgresqlSnapshot,
+    postgresql_tables,
+    require_revision,
+)
+from novacron.database.copies.tables import DatabaseInUseError, Owner, Report, Snapshot, quoted
+from novacron.database.copies.writer import unused_name, write_backup
+from novacron.database.postgresql.migrate import SchemaChange, migrate_database
+from novacron.database.postgresql.schema import (
+    read_authority,
+    read_revision,
+    refuse_foreign,
+    table_names,
+)
+from novacron.database.postgresql.session import Session, open_session
+from novacron.database.postgresql.target import Target
+from novacron.database.schema import revisions
+from novacron.database.store import DatabaseLimitError, closed_on_error
+from novacron.errors import DatabaseError, NovaCronError
+
+_NAMED = 5
+"""Nodes that a message names."""
+
+
+class PostgresqlOperations(Operations):
+    engine = "postgresql"
+    key = "database.postgresql.name"
+
+    def _locate(self) -> tuple[str, Path]:
+        settings = self._settings
+        self._target = Target(settings.postgresql, query_timeout=settings.query_timeout)
+        place = f"PostgreSQL database {settings.postgresql.name} at {self._target.addresses}"
+        return place, self._data.database / "backups"
+
+    @property
+    def owner(self) -> Owner:
+        return Owner("cluster", self._authorities()[0])
+
+    def status(self) -> dict[str, Any]:
+        more: dict[str, Any] = {"size": None}
+        try:
+            with self._open(changing=False) as session:
+                more = {"nodes": None, "size": _size(session), "server": _server(session)}
+                session.begin(SNAPSHOT_MODE)
+                if read_revision(session.row, self.place) is None:
+                    return self._status(None, **more)
+                snapshot = PostgresqlSnapshot(session, self.place)
+                more["nodes"] = len(_running_nodes(session))
+                return self._status(snapshot, **more)
+        except NovaCronError as error:
+            # Also where a secret cannot be read: an answer all the same.
+            return self._status(error, **more)
+
+    def verify(self, *, full: bool) -> Verification:
+        with self._open(changing=False) as session:
+            return verify_postgresql(session, self.place, self.owns, full=full)
+
+    def revision(self) -> str | None:
+        with self._open(changing=False) as session:
+            return read_revision(session.row, self.place)
+
+    def migrate(self, report: Report) -> Migrated:
+        seconds = self._settings.postgresql.migrate_timeout
+        with self._open(changing=True) as session:
+            before = migrate_database(session, self._authorities(), report, seconds)
+        return Migrated(before, revisions()[-1], None)
+
+    def open_snapshot(self) -> Snapshot:
+        with closed_on_error(self._open(changing=False)) as session:
+            session.begin(SNAPSHOT_MODE)
+            return PostgresqlSnapshot(session, self.place)
+
+    @contextmanager
+    def alone(self, what: str, *, force: bool) -> Iterator[None]:
+        with self._open(changing=True) as session:
+            self._session, self._force = session, force
+            if not force:
+                _check_nobody_runs(session, what)
+            yield
+
+    def occupant(self) -> Occupant | None:
+        session = self._session
+        if not table_names(session.row):
+            return None
+        revision, owner, rows, fault = None, None, 0, ""
+        try:
+            revision = require_revision(session, self.place)
+            rows = sum(table.rows for table in postgresql_tables(session))
+            owner = read_authority(session.row, self.place)
+        except DatabaseError as error:
+            fault = error.why or error.what
+        return Occupant(revision, owner, rows, _size(session), fault)
+
+    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
+        """In one transaction, the backup of the old content included. After any error but
+        DatabaseOutcomeUnknownError nothing is changed."""
+        check_revision(snapshot)
+        session, authority = self._session, self.owner.id
+        seconds = self._settings.postgresql.migrate_timeout
+        report("waiting for locks")
+        change = SchemaChange(session, report)
+        session.limit_lock_waits(seconds)
+        refuse_foreign(session.row, self.place)
+        kept = None
+        if names := table_names(session.row):
+            _lock_tables(session, names, seconds)
+            if not self._force:
+                # Once more, now that no node can register.
+                _check_nobody_runs(session, "restore")
+            if keep:
+                kept = self._keep(unused_name(self.backups, "replaced"), report)
+        destination = PostgresqlDestination(change, self.place, snapshot.revision)
+        tables = load(snapshot, destination, report)
+        destination.finish(authority)
+        report("committing", 1, 1)
+        session.commit()
+        # Without statistics the server plans as for empty tables. The restoration is done either way.
+        with contextlib.suppress(DatabaseError):
+            session.execute("ANALYZE")
+        return Restored(tables, kept, revisions()[-1])
+
+    def _keep(self, path: Path, report: Report) -> Path | None:
+        try:
+            snapshot = PostgresqlSnapshot(self._session, self.place)
+            if not any(table.rows for table in snapshot.tables):
+                return None
+            return write_backup(snapshot, path, __version__, report).path
+        except DatabaseError as error:
+            raise type(error)(
+                f"cannot save the old content of {self.place}",
+                why=str(error),
+                remedy="nothing was changed; add --discard to replace it all the same",
+            ) from error
+
+    def _open(self, *, changing: bool) -> Session:
+        return open_session(self._target, self._settings.query_timeout, changing=changing)
+
+
+def _size(session: Session) -> int:
+    return int(session.one("SELECT pg_database_size(current_database())"))
+
+
+def _server(session: Session) -> dict[str, Any]:
+    connections = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
+    tls = "SELECT version || ', ' || cipher FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl"
+    return {
+        "address": session.where,
+        "version": session.one("SHOW server_version"),
+        "role": "standby" if session.one("SHOW in_hot_standby") == "on" else "primary",
+        "read_only": session.one("SHOW default_transaction_read_only") == "on",
+        "connections": session.one(connections),
+        "max_connections": int(session.one("SHOW max_connections")),
+        "checksums": session.one("SHOW data_checksums") == "on",
+        "tls": session.one(tls),
+    }
+
+
+def _running_nodes(session: Session) -> list[tuple[str]]:
+    if "node_registration" not in table_names(session.row):
+        return []
+    return session.fetch("SELECT node_id FROM node_registration WHERE stopped IS NULL ORDER BY 1")
+
+
+def _check_nobody_runs(session: Session, what: str) -> None:
+    """Raise DatabaseInUseError while nodes are registered as running."""
+    running = _running_nodes(session)
+    if not running:
+        return
+    # No join: a damaged database may have only one of the two tables.
+    beats: dict[str, float] = {}
+    if "node_heartbeat" in table_names(session.row):
+        beats = dict(session.fetch("SELECT node_id, beat FROM node_heartbeat"))
+    now = time.time()
+    names = [
+        f"{node} (last heartbeat {max(0.0, now - beats[node]):.0f} s ago)"
+        if node in beats
+        else f"{node} (no heartbeat)"
+        for (node,) in running[:_NAMED]
+    ]
+    more = len(running) - len(names)
+    raise DatabaseInUseError(
+        f"cannot {what} the database while nodes run on it",
+        why=f"{len(running)} are registered as running: "
+        + ", ".join(names)
+        + (f" and {more} more" if more else ""),
+        remedy="stop them first; add --force if they are gone without having said so, or are to "
+        "find what is restored",
+    )
+
+
+def _lock_tables(session: Session, names: list[str], seconds: float) -> None:
+    try:
+        session.execute(f"LOCK TABLE {', '.join(map(quoted, names))} IN ACCESS EXCLUSIVE MODE")
+    except DatabaseLimitError as error:
+        raise DatabaseLimitError(
+            f"the tables of the database at {session.where} are in use",
+            why=f"a transaction has kept them for {seconds:g} s",
+            remedy="stop the nodes, or end it: SELECT pid, query FROM pg_stat_activity WHERE "
+            "state LIKE 'idle in transaction%'",
+        ) from error

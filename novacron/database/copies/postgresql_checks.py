@@ -1,0 +1,216 @@
+"""The checks of ``novacron database verify`` on PostgreSQL. They change nothing."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+
+from novacron.database.copies.operations import (
+    Finding,
+    Verification,
+    broken_reference,
+    schema_findings,
+)
+from novacron.database.copies.postgresql_tables import (
+    KINDS_OF_TYPES,
+    catalogue_columns,
+    copy_out,
+    foreign_keys,
+    postgresql_tables,
+    require_revision,
+)
+from novacron.database.copies.sqlite_tables import affinity
+from novacron.database.copies.tables import STAMP_TABLE, Owner, quoted
+from novacron.database.postgresql.schema import read_authority
+from novacron.database.postgresql.session import Session
+from novacron.database.schema import revisions
+from novacron.database.store import DatabaseCorruptError, DatabaseUnavailableError
+
+
+def verify_postgresql(
+    session: Session, place: str, owns: Callable[[Owner], bool], *, full: bool
+) -> Verification:
+    """Everything that is wrong with the database; changes nothing.
+
+    *full*: also every row is read, and every index is held against its table where amcheck is there.
+
+    Raises:
+      DatabaseError: it cannot be looked at.
+    """
+    findings: list[Finding] = []
+    notes: list[str] = []
+    for check in (
+        _owner_findings(session, place, owns),
+        _schema_findings(session, place),
+        _catalogue_findings(session),
+        _reference_findings(session),
+        _index_findings(session, full, notes),
+        _row_findings(session) if full else (),
+    ):
+        try:
+            findings.extend(check)
+        except DatabaseCorruptError as error:
+            findings.append(Finding(error.why, error.remedy))
+    if session.one("SHOW data_checksums") != "on":
+        notes.append(
+            "the server keeps no checksums of its pages: a bit that flipped in a value is not found"
+        )
+    return Verification(findings, notes)
+
+
+def _owner_findings(
+    session: Session, place: str, owns: Callable[[Owner], bool]
+) -> Iterator[Finding]:
+    require_revision(session, place)
+    authority = read_authority(session.row, place)
+    if authority is not None and not owns(Owner("cluster", authority)):
+        yield Finding(
+            f"it belongs to another cluster, that of the authority {authority}",
+            "set database.postgresql.name to this cluster's, or bring back the authority",
+        )
+
+
+def _schema_findings(session: Session, place: str) -> Iterator[Finding]:
+    if require_revision(session, place) == revisions()[-1]:
+        differs = "{name} is {found}, and the migrations make it {wanted}"
+        yield from schema_findings(_definitions(session), _model, differs)
+
+
+def _model(raw: sqlite3.Connection) -> dict[str, str]:
+    found = {}
+    for (table,) in raw.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
+        if table == STAMP_TABLE or table.startswith("sqlite_"):
+            continue
+        key: list[tuple[int, str]] = []
+        for _cid, name, declared, notnull, _default, pk in raw.execute(
+            f"PRAGMA table_info({quoted(table)})"
+        ):
+            found[f"column {table}.{name}"] = _column(affinity(declared), bool(notnull or pk))
+            if pk:
+                key.append((pk, name))
+        found[f"key of {table}"] = ", ".join(name for _, name in sorted(key))
+        for _seq, index, unique, origin, _partial in raw.execute(
+            f"PRAGMA index_list({quoted(table)})"
+        ).fetchall():
+            columns = [row[2] for row in raw.execute(f"PRAGMA index_info({quoted(index)})")]
+            if origin == "c":
+                found[f"index {index}"] = _index(bool(unique), columns)
+            elif origin == "u":
+                found[f"uniqueness of {table} ({', '.join(columns)})"] = "kept"
+        keys: dict[int, list[tuple[str, str, str]]] = {}
+        for number, _seq, parent, column, other, *_rest in raw.execute(
+            f"PRAGMA foreign_key_list({quoted(table)})"
+        ):
+            keys.setdefault(number, []).append((parent, column, other))
+        for parts in keys.values():
+            name = _reference(table, [p[1] for p in parts], parts[0][0], [p[2] for p in parts])
+            found[name] = "kept"
+    return found
+
+
+def _definitions(session: Session) -> dict[str, str]:
+    found = {}
+    for table, name, kind, notnull, _generated in catalogue_columns(session):
+        if table != STAMP_TABLE:
+            found[f"column {table}.{name}"] = _column(KINDS_OF_TYPES.get(kind, kind), notnull)
+    for table, index, unique, primary, columns, constrained in session.fetch(
+        "SELECT t.relname, i.relname, x.indisunique, x.indisprimary, ARRAY(SELECT a.attname::text"
+        " FROM unnest(x.indkey) WITH ORDINALITY k(number, place) JOIN pg_attribute a"
+        " ON a.attrelid = x.indrelid AND a.attnum = k.number ORDER BY k.place),"
+        " EXISTS (SELECT 1 FROM pg_constraint n WHERE n.conindid = x.indexrelid)"
+        " FROM pg_index x JOIN pg_class i ON i.oid = x.indexrelid"
+        " JOIN pg_class t ON t.oid = x.indrelid"
+        " WHERE t.relnamespace = current_schema()::regnamespace AND t.relname <> %s",
+        (STAMP_TABLE,),
+    ):
+        if primary:
+            found[f"key of {table}"] = ", ".join(columns)
+        elif not constrained:
+            found[f"index {index}"] = _index(unique, columns)
+        elif unique:
+            found[f"uniqueness of {table} ({', '.join(columns)})"] = "kept"
+    for table, parent, columns, others in foreign_keys(session):
+        found[_reference(table, columns, parent, others)] = "kept"
+    return found
+
+
+def _reference(table: str, columns: list[str], parent: str, others: list[str]) -> str:
+    return f"reference from {table} ({', '.join(columns)}) to {parent} ({', '.join(others)})"
+
+
+def _column(kind: str, notnull: bool) -> str:
+    return f"{kind}, {'not null' if notnull else 'null'}"
+
+
+def _index(unique: bool, columns: list[str]) -> str:
+    return f"{'unique, ' if unique else ''}on {', '.join(columns)}"
+
+
+def _catalogue_findings(session: Session) -> Iterator[Finding]:
+    """Constraints and indexes that are there and do not count."""
+    for kind, name, table in session.fetch(
+        "SELECT 'constraint', conname, conrelid::regclass::text FROM pg_constraint"
+        " WHERE connamespace = current_schema()::regnamespace AND NOT convalidated"
+        " UNION ALL SELECT 'index', i.relname, x.indrelid::regclass::text FROM pg_index x"
+        " JOIN pg_class i ON i.oid = x.indexrelid"
+        " WHERE i.relnamespace = current_schema()::regnamespace"
+        " AND NOT (x.indisvalid AND x.indisready)"
+    ):
+        yield Finding(
+            f"the {kind} {name} of {table} is not valid",
+            "see the server's manual on REINDEX and VALIDATE CONSTRAINT",
+        )
+
+
+def _reference_findings(session: Session) -> Iterator[Finding]:
+    """Rows that refer to others which are not there. The server prevents them, but not with triggers
+    switched off, nor after damage."""
+    for table, parent, columns, others in foreign_keys(session):
+        fits = " AND ".join(
+            f"p.{quoted(other)} = c.{quoted(column)}"
+            for column, other in zip(columns, others, strict=True)
+        )
+        given = " AND ".join(f"c.{quoted(column)} IS NOT NULL" for column in columns)
+        if session.fetch(
+            f"SELECT 1 FROM {quoted(table)} c WHERE {given} AND NOT EXISTS"
+            f" (SELECT 1 FROM {quoted(parent)} p WHERE {fits}) LIMIT 1"
+        ):
+            yield broken_reference(table, parent)
+
+
+def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[Finding]:
+    schema = session.one(
+        "SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'amcheck'"
+    )
+    if schema is None:
+        notes.append(
+            "indexes were not checked: CREATE EXTENSION amcheck in this database makes it possible"
+        )
+        return
+    for oid, name in session.fetch(
+        "SELECT i.oid, i.relname FROM pg_index x JOIN pg_class i ON i.oid = x.indexrelid"
+        " JOIN pg_am a ON a.oid = i.relam WHERE a.amname = 'btree' AND x.indisvalid"
+        " AND i.relnamespace = current_schema()::regnamespace ORDER BY i.relname"
+    ):
+        try:
+            session.fetch(f"SELECT {schema}.bt_index_check(%s, %s)", (oid, full))
+        except DatabaseCorruptError as error:
+            yield Finding(
+                f"the index {name} is damaged: {error.why}", f"REINDEX INDEX {quoted(name)}"
+            )
+        except DatabaseUnavailableError as error:
+            notes.append(
+                f"indexes were not checked: {error.why}. GRANT EXECUTE ON FUNCTION "
+                "bt_index_check(regclass, boolean) TO the role"
+            )
+            return
+
+
+def _row_findings(session: Session) -> Iterator[Finding]:
+    """Every row, as a backup would: what cannot be read shows here and not when it is needed."""
+    for table in postgresql_tables(session, count=False):
+        try:
+            for _row in copy_out(session, table):
+                pass
+        except DatabaseCorruptError as error:
+            yield Finding(f"the table {table.name} cannot be read: {error.why}", error.remedy)

@@ -1,0 +1,201 @@
+"""An operator's work on the SQLite file of a node."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from novacron.data_directory import DataDirectory
+from novacron.database.copies.operations import (
+    Finding,
+    Migrated,
+    Occupant,
+    Operations,
+    Restored,
+    Verification,
+    broken_reference,
+    schema_findings,
+)
+from novacron.database.copies.sqlite_restore import restore_file, stopped_node
+from novacron.database.copies.sqlite_tables import SqliteSnapshot, sqlite_tables
+from novacron.database.copies.tables import Owner, Report, Snapshot, read_errors
+from novacron.database.schema import revisions
+from novacron.database.sqlite.backup import backup_directory, make_backup, prune_backups
+from novacron.database.sqlite.connection import open_reader
+from novacron.database.sqlite.files import total_size
+from novacron.database.sqlite.integrity import check_header, check_pages, explained
+from novacron.database.sqlite.schema import check_owner, read_state, upgrade
+from novacron.database.sqlite.startup import file_errors
+from novacron.database.sqlite.wal import count_lost_commits
+from novacron.database.store import (
+    DatabaseCorruptError,
+    DatabaseSchemaError,
+    DatabaseUnavailableError,
+)
+from novacron.errors import DatabaseError
+
+
+class SqliteOperations(Operations):
+    engine = "sqlite"
+    key = "database.path"
+
+    def _locate(self) -> tuple[str, Path]:
+        self._path = Path(self._settings.path or self._data.database / "novacron.db")
+        return str(self._path), backup_directory(self._path)
+
+    @property
+    def owner(self) -> Owner:
+        return Owner("node", self._node_id)
+
+    def status(self) -> dict[str, Any]:
+        node = running_node(self._data)
+        if not self._path.exists():
+            return self._status(None, node=node, size=None)
+        size = total_size(self._path)
+        try:
+            with closing(self.open_snapshot()) as snapshot:
+                return self._status(snapshot, node=node, size=size)
+        except DatabaseError as error:
+            return self._status(error, node=node, size=size)
+
+    def verify(self, *, full: bool) -> Verification:
+        self._must_be_there()
+        path, done = self._path, Verification([], [])
+
+        @contextmanager
+        def step() -> Iterator[None]:
+            try:
+                with read_errors(path), explained(path):
+                    yield
+            except (DatabaseCorruptError, DatabaseSchemaError) as error:
+                done.findings.append(Finding(error.why or error.what, error.remedy))
+
+        with step():
+            check_header(path)
+            with closing(open_reader(path)) as raw:
+                raw.execute(
+                    f"PRAGMA busy_timeout={int(self._settings.busy_timeout * 1000)}"
+                ).close()
+                with step():
+                    check_pages(raw, path, full=full)
+                with step():
+                    check_owner(read_state(raw, path), path, self._node_id)
+                with step():
+                    done.findings.extend(_schema_findings(raw))
+                with step():
+                    for table, _, parent, _ in raw.execute("PRAGMA foreign_key_check").fetchmany(3):
+                        done.findings.append(broken_reference(table, parent))
+                self._verify_log(done)
+        return done
+
+    def _verify_log(self, done: Verification) -> None:
+        if running_node(self._data):
+            done.notes.append("its log was not checked: a node runs, and writes to it")
+        # Asked again: a node may have started in between, and written.
+        elif (lost := count_lost_commits(self._path)) and not running_node(self._data):
+            what = f"its log is damaged: the last {lost} changes are lost"
+            remedy = "start the node: it keeps file and log as they are in the quarantine"
+            done.findings.append(Finding(what, remedy))
+
+    def revision(self) -> str:
+        with closing(self.open_snapshot()) as snapshot:
+            return snapshot.revision
+
+    def migrate(self, report: Report) -> Migrated:
+        self._must_be_there()
+        path, newest = self._path, revisions()[-1]
+        with stopped_node(self._data, "migrate"), file_errors(path):
+            with explained(path), closing(open_reader(path)) as raw:
+                state = read_state(raw, path)
+                check_owner(state, path, self._node_id)
+                if state.revision is None or state.revision == newest:
+                    return Migrated(state.revision, newest, None)
+                # As at boot: a damaged file is neither worth a backup nor safe to change.
+                report("checking the database file")
+                check_pages(raw, path, full=False)
+                backup = make_backup(raw, path, state.revision, progress=report)
+            report(f"migrating from version {state.revision} to {newest}")
+            upgrade(path)
+            prune_backups(path, max(1, self._settings.backups))
+        return Migrated(state.revision, newest, backup)
+
+    def open_snapshot(self) -> Snapshot:
+        self._must_be_there()
+        return SqliteSnapshot(self._path, busy_timeout=self._settings.busy_timeout)
+
+    def alone(self, what: str, *, force: bool) -> AbstractContextManager[None]:
+        """*force* changes nothing here: a node would go on writing to the file that was replaced."""
+        return stopped_node(self._data, what)
+
+    def occupant(self) -> Occupant | None:
+        path = self._path
+        if not path.exists():
+            return None
+        revision, owner, rows, fault = None, None, 0, ""
+        try:
+            with read_errors(path), explained(path):
+                check_header(path)
+                with closing(open_reader(path)) as raw:
+                    revision, owner = read_state(raw, path)
+                    rows = sum(table.rows for table in sqlite_tables(raw))
+        except DatabaseError as error:
+            fault = error.why or error.what
+        return Occupant(revision, owner, rows, total_size(path), fault)
+
+    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
+        """The old file is kept in any case: it costs nothing until it is removed."""
+        return restore_file(
+            snapshot, self._path, self._data, self._node_id, self._settings.busy_timeout, report
+        )
+
+    def _must_be_there(self) -> None:
+        if not self._path.exists():
+            raise DatabaseUnavailableError(
+                f"there is no database {self._path}",
+                why="the node has not booted yet, or the file was moved",
+                remedy="start the node, which makes one; or name the node's configuration with --config, "
+                "or the file with database.path",
+                key="database.path",
+            )
+
+
+def running_node(data: DataDirectory) -> str | None:
+    """The process that holds the lock of *data*, or None.
+
+    Read off the kernel's list: to try the lock would make a node that starts at this moment fail.
+    """
+    try:
+        place = data.lock.stat()
+        with open("/proc/locks", encoding="ascii") as locks:
+            held = any(
+                fields[1] == "FLOCK" and fields[5].rsplit(":", 1)[-1] == str(place.st_ino)
+                for fields in map(str.split, locks)
+                if len(fields) >= 6
+            )
+        if not held:
+            return None
+        owner = json.loads(data.lock.read_bytes())
+        return f"pid {int(owner['pid'])}"
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, KeyError, TypeError):
+        return "its process is unknown"
+
+
+def _schema_findings(raw: sqlite3.Connection) -> list[Finding]:
+    if raw.execute("PRAGMA user_version").fetchone() != (int(revisions()[-1]),):
+        return []
+    differs = "{name} is not defined as the migrations define it"
+    return schema_findings(_definitions(raw), _definitions, differs)
+
+
+def _definitions(raw: sqlite3.Connection) -> dict[str, str]:
+    return {
+        f"{kind} {name}": " ".join((sql or "").split())
+        for kind, name, sql in raw.execute("SELECT type, name, sql FROM sqlite_schema")
+        if not name.startswith("sqlite_")
+    }

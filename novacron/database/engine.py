@@ -1,0 +1,79 @@
+"""The lifecycle that both engines share: open a store, check its health, close it."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from typing import Any, Generic, TypeVar
+
+import trio
+
+from novacron.component import Health, HealthDepth, NodeView, Progress, UndoLog
+from novacron.config.schema import DatabaseSettings
+from novacron.data_directory import DataDirectory
+from novacron.database.store import Parameters, Store
+from novacron.environment import Identity
+from novacron.record import Record
+from novacron.security import Security
+
+COMPONENT = "database"
+
+HEARTBEAT = (
+    "INSERT INTO node_heartbeat (node_id, boot_id, beat) VALUES (:node_id, :boot_id, :beat)"
+    " ON CONFLICT (node_id) DO UPDATE SET boot_id = excluded.boot_id, beat = excluded.beat"
+)
+"""The write of a deep health check."""
+
+S = TypeVar("S", bound=Store)
+
+
+class Dependencies(Record):
+    """The component's constructor arguments."""
+
+    security: Security
+    identity: Identity
+    settings: DatabaseSettings
+    data: DataDirectory
+    node: NodeView
+    undo: UndoLog
+    progress: Progress
+
+
+class Engine(ABC, Generic[S]):
+    """One engine, from boot to stop; opened again after a restart of the component."""
+
+    def __init__(self, dependencies: Dependencies) -> None:
+        self._dependencies = dependencies
+        self._settings = dependencies.settings
+        self._store: S | None = None
+        self.complete = trio.Event()
+        """Set once the store can be used. Until then its calls fail and say why."""
+
+    @abstractmethod
+    async def open(self, nursery: trio.Nursery) -> S:
+        """A store that is checked, ours, and of the newest schema. Its tasks live in *nursery*.
+
+        Raises:
+          DatabaseError: it cannot be used; retryable where trying again may help.
+        """
+
+    async def close(self) -> None:
+        """Close the store, also if :meth:`open` was cut short. Harmless when repeated."""
+        store, self._store = self._store, None
+        if store is not None:
+            await store.close()
+
+    @abstractmethod
+    async def health(self, store: S, depth: HealthDepth) -> Health: ...
+
+    @abstractmethod
+    def describe(self, store: S) -> Mapping[str, Any]:
+        """Where the database is, for the component's statistics."""
+
+    def _heartbeat(self) -> Parameters:
+        node_id, boot_id = self._dependencies.identity.node_id, self._dependencies.node.boot_id
+        return {"node_id": node_id, "boot_id": boot_id, "beat": time.time()}
+
+    def _report(self, message: str, extend: float = 10.0) -> None:
+        self._dependencies.progress.advance(COMPONENT, message, extend=extend)

@@ -1,0 +1,194 @@
+"""PostgreSQL's lifecycle: connect, check and migrate at boot, and watch its health afterwards.
+
+A boot whose database is in order pays for connecting and one round trip more. Further connections
+are opened when they are needed. A server that is away is waited for, at boot as later: calls
+fail at once meanwhile, and the node goes on when the server is back. What it is then found to hold may
+still end a boot.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Mapping
+from typing import Any
+
+import trio
+
+from novacron.component import HEALTHY, Health, HealthDepth, HealthState
+from novacron.database.engine import HEARTBEAT, Dependencies, Engine
+from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.dial import dial, identify
+from novacron.database.postgresql.errors import away
+from novacron.database.postgresql.schema import BOOT_QUERIES, check_authority, is_ready
+from novacron.database.postgresql.store import PostgresqlStore
+from novacron.database.postgresql.supervisor import pauses_between_attempts
+from novacron.database.postgresql.target import Endpoint, Target
+from novacron.database.postgresql.timeline import TimelineGuard
+from novacron.database.schema import revisions
+from novacron.database.store import DatabaseCorruptError, DatabaseSchemaError, closed_on_error
+from novacron.errors import DatabaseError
+
+logger = logging.getLogger("novacron.database")
+
+FIRST_ATTEMPT = 5.0
+"""Seconds a boot looks for the server before it goes on without it. What a migration takes comes on top."""
+SAY_EVERY = 30.0
+"""Seconds between two times a boot says what it waits for."""
+
+LOCK_TIMEOUT = 30.0
+"""Seconds a boot's migration waits for a table; other nodes' statements queue behind it meanwhile."""
+
+_BEAT = f"{HEARTBEAT} RETURNING boot_id, (SELECT authority FROM cluster_identity WHERE slot = 1)"
+
+
+class PostgresqlEngine(Engine[PostgresqlStore]):
+    def __init__(self, dependencies: Dependencies) -> None:
+        super().__init__(dependencies)
+        self._authorities: tuple[str, ...] = ()
+        self._timelines = TimelineGuard()
+
+    # --- Boot ------------------------------------------------------------------------------------
+
+    async def open(self, nursery: trio.Nursery) -> PostgresqlStore:
+        target = Target(
+            self._settings.postgresql,
+            query_timeout=self._settings.query_timeout,
+            timelines=self._timelines,
+        )
+        self._authorities = self._dependencies.security.certificates.cluster_hashes()
+        store = self._store = PostgresqlStore(target)
+        try:
+            store.pool.adopt(await self._open_connection(target, FIRST_ATTEMPT))
+        except DatabaseError as error:
+            if not error.retryable:
+                raise
+            store.pool.note_failure(error)
+            nursery.start_soon(self._wait_for_server, store)
+        else:
+            self.complete.set()
+            nursery.start_soon(store.supervise)
+        return store
+
+    async def _wait_for_server(self, store: PostgresqlStore) -> None:
+        """Raises DatabaseError: it is there, and trying again would not help."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._report_outage, store)
+            for pause in pauses_between_attempts():
+                await trio.sleep(pause)
+                try:
+                    connection = await self._open_connection(store.target)
+                    break
+                except DatabaseError as error:
+                    if not error.retryable:
+                        raise
+                    store.pool.note_failure(error)
+            nursery.cancel_scope.cancel()
+        store.pool.adopt(connection)
+        self.complete.set()
+        await store.supervise()
+
+    async def _report_outage(self, store: PostgresqlStore) -> None:
+        while store.pool.outage is not None:
+            self._report(f"waiting: {store.pool.outage.describe()}", SAY_EVERY)
+            await trio.sleep(SAY_EVERY)
+
+    async def _open_connection(self, target: Target, within: float = math.inf) -> Connection:
+        """A connection to a database that is ours and of the newest schema, found *within* seconds."""
+        with trio.move_on_after(within) as scope:
+            with closed_on_error(await dial(target, look=False)) as connection:
+                if await self._is_ready(connection):
+                    return connection
+        if scope.cancelled_caught:
+            raise away(target.addresses, f"it did not answer within {within:g} s")
+        with closed_on_error(connection):
+            self._report("preparing to migrate the database")
+            before = await trio.to_thread.run_sync(self._migrate, target, connection.endpoint)
+            if not await self._is_ready(connection):
+                raise DatabaseCorruptError(
+                    f"the database at {connection.where} was not migrated",
+                    why=f"its schema is still version {before}",
+                    key="database.postgresql.name",
+                )
+        logger.info(
+            "database migrated",
+            extra={"server": connection.where, "from": before, "to": revisions()[-1]},
+        )
+        return connection
+
+    async def _is_ready(self, connection: Connection) -> bool:
+        query = await identify(connection, self._settings.query_timeout, *BOOT_QUERIES)
+        ready = is_ready(query, self._authorities, connection.where)
+        self._timelines.check(connection.timeline, connection.where)
+        return ready
+
+    def _migrate(self, target: Target, endpoint: Endpoint) -> str | None:
+        """In a worker thread, on a blocking connection: SQLAlchemy needs one."""
+        from novacron.database.postgresql.migrate import migrate_database
+        from novacron.database.postgresql.session import Session
+
+        with Session(target, endpoint, target.settings.connect_timeout) as session:
+            return migrate_database(
+                session, self._authorities, self._report_from_thread, LOCK_TIMEOUT
+            )
+
+    def _report_from_thread(self, message: str) -> None:
+        # Also how a wait for another node is given up when the boot is.
+        trio.from_thread.check_cancelled()
+        trio.from_thread.run_sync(self._report, message)
+
+    # --- Serving ---------------------------------------------------------------------------------
+
+    async def health(self, store: PostgresqlStore, depth: HealthDepth) -> Health:
+        """Unhealthy, which has a node restarted, is only what a restart may help or must reveal:
+        damage, and another cluster's database. A server that is away is degraded."""
+        if store.pool.outage is not None:
+            return Health(HealthState.DEGRADED, store.pool.outage.describe())
+        if depth is HealthDepth.SHALLOW:
+            return HEALTHY
+        # A little less than the check may take, so that what is slow has a name.
+        seconds = depth.deadline * 0.8
+        started = time.perf_counter()
+        try:
+            await self._beat(store, seconds)
+            if depth is HealthDepth.FULL:
+                findings = await store.check(within=seconds)
+                if findings:
+                    return Health(HealthState.UNHEALTHY, "; ".join(findings))
+        except (DatabaseCorruptError, DatabaseSchemaError) as error:
+            return Health(HealthState.UNHEALTHY, str(error))
+        except DatabaseError as error:
+            return Health(HealthState.DEGRADED, str(error))
+        refusal = store.pool.refusal
+        if refusal is not None:
+            return Health(
+                HealthState.DEGRADED, f"reads and writes, and gets no more connections: {refusal}"
+            )
+        if store.failover.rival is not None:
+            return Health(HealthState.DEGRADED, str(store.failover.rival))
+        elapsed = round(time.perf_counter() - started, 6)
+        return Health(
+            HealthState.HEALTHY,
+            "reads and writes",
+            {"seconds": elapsed, "server": store.pool.server},
+        )
+
+    async def _beat(self, store: PostgresqlStore, seconds: float) -> None:
+        """A real write and a real read, and whose database it is by now, in one round trip."""
+        beat = self._heartbeat()
+        row = await store.execute_for_row(_BEAT, beat, within=seconds)
+        if row is None or row[0] != beat["boot_id"]:
+            raise DatabaseCorruptError(
+                f"the database at {store.pool.server} does not keep what is written",
+                why="the heartbeat read back is not the one written",
+                remedy="look for triggers or rules on its tables",
+                key="database.postgresql.name",
+            )
+        check_authority(row[1], self._authorities, f"the database at {store.pool.server}")
+
+    def describe(self, store: PostgresqlStore) -> Mapping[str, Any]:
+        found: dict[str, Any] = {"server": store.pool.server}
+        if store.pool.outage is not None:
+            found["away_since"] = store.pool.outage.since
+        return found
