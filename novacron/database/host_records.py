@@ -1,8 +1,9 @@
-"""Records that belong to this host alone: its virtual machines, images and tasks. They are here whatever
-``database.engine`` says, so that machines start while a server is away.
+"""This host's own records: its virtual machines, images and tasks.
+
+They are in a local file whatever ``database.engine`` says, so that machines start while a server is away.
 
 A record is a JSON text under a kind and an id, and a name that is unique among its kind in any letter
-case. Whoever owns a kind gives its fields a meaning and reads what earlier releases wrote.
+case. The owner of a kind gives its fields a meaning and reads what earlier releases wrote.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from novacron.record import Record
 
 
 class Put(Record):
-    """A record that is to be there, new or changed."""
+    """Add or replace a record."""
 
     kind: str
     id: str
@@ -24,7 +25,7 @@ class Put(Record):
 
 
 class Remove(Record):
-    """A record that is to be gone."""
+    """Remove a record."""
 
     kind: str
     id: str
@@ -35,7 +36,7 @@ Change = Put | Remove
 
 class HostRecords(HostFile):
     VERSION: ClassVar[int] = 1
-    """Of the tables. A record's own fields change without it."""
+    """The version of the tables. A record's own fields change without it."""
     SCHEMA: ClassVar[str] = """
 BEGIN;
 CREATE TABLE record (

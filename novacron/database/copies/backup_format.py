@@ -51,7 +51,7 @@ BATCH_BYTES: Final = MIB // 4
 repeats, and small beside what a process takes anyway."""
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
-"""What both engines take for an identifier of one's own; PostgreSQL cuts longer ones."""
+"""An identifier that both engines accept; PostgreSQL cuts longer ones."""
 
 _DIGITS: Final = re.compile(r"[0-9]{1,8}")
 _OWNERS: Final = ("node", "cluster")
@@ -60,7 +60,7 @@ _ENGINES: Final = ("sqlite", "postgresql")
 
 class Header(Record):
     version: str
-    """Of the NovaCron that wrote it."""
+    """The release that wrote the backup."""
     revision: str
     engine: str
     owner: Owner | None

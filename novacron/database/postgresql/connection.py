@@ -74,7 +74,7 @@ class Connection:
         self.endpoint = endpoint
         self.where = endpoint.address
         self.mode: Mode | None = None
-        """What the session was last set to, as far as it is known."""
+        """The session's mode; None if it is unknown."""
         self.busy_since: float | None = None
         """Trio's time of the last sign of life while something is under way."""
         self.idle_since = 0.0
@@ -109,8 +109,8 @@ class Connection:
         return self._raw.transaction_status
 
     def looks_alive(self) -> bool:
-        """Whether nothing has come from the server unasked: a server that goes says so, or its
-        kernel does, before anybody has sent anything. One system call."""
+        """Whether nothing has arrived unasked: a server that stops says so, or its kernel does.
+        One system call."""
         if not self.usable:
             return False
         if not self._poll.poll(0):
@@ -261,7 +261,7 @@ class Connection:
             while self._raw.flush():
                 await self._wait_either()
                 if self._poll.poll(0):
-                    # What the server has to say first must not keep it from listening.
+                    # A server whose output is not read stops reading, too.
                     self._raw.consume_input()
         except (DriverError, trio.ClosedResourceError) as error:
             self._lose(str(error), error)
@@ -293,7 +293,7 @@ class Connection:
                 head = expected[0]
                 if not head.started:
                     head.started = True
-                    # What comes after a failure has no rows, and takes no mode.
+                    # A statement after a failure has no rows, and takes no mode.
                     if head.rows > 0 and raw.pipeline_status != _FAILED:
                         raw.set_chunked_rows_mode(min(head.rows + 1, CHUNK_ROWS))
                 # get_result() would wait in C, and with it the whole process.

@@ -138,8 +138,8 @@ async def _keep_newest(found: dict[Endpoint, Connection], seconds: float) -> Non
 
 
 def _choose(failures: list[NovaCronError], target: Target) -> NovaCronError:
-    # What says most: a server that is not to take changes and does; one that has its own reason; one
-    # that takes none; and last one that is down.
+    # Most telling first: a replaced primary, a server with a reason of its own, a standby, and last
+    # a server that is down.
     less = (DatabaseAwayError, DatabaseReadOnlyError)
     for kinds, wanted in ((DatabaseStaleError, True), (less, False), (DatabaseReadOnlyError, True)):
         for failure in failures:
@@ -151,8 +151,8 @@ def _choose(failures: list[NovaCronError], target: Target) -> NovaCronError:
 
 
 def _beside_others(failure: NovaCronError, failures: list[NovaCronError]) -> NovaCronError:
-    """A standby alone is told to be promoted, which is wrong while its primary is only restarted: so say
-    what is with the others, too."""
+    """A standby's error advises to promote it, which is wrong while its primary only restarts: so
+    name the other servers' errors, too."""
     others = "; ".join(
         f"{each.what}: {each.why}" for each in failures if isinstance(each, DatabaseAwayError)
     )
@@ -254,7 +254,7 @@ async def _addresses(endpoint: Endpoint) -> list[str | None]:
     except OSError as error:
         raise away(endpoint.address, f"its name cannot be looked up: {error.strerror}") from error
     except UnicodeError as error:
-        # What the rules of host names forbid, such as two dots in a row, is not even asked for.
+        # An invalid host name, such as one with two dots in a row.
         raise away(endpoint.address, NO_NAME) from error
     return [str(entry[4][0]) for entry in found]
 
@@ -345,7 +345,7 @@ async def _explain(
 
 
 async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str:
-    """What is wrong with the server's certificate, or nothing."""
+    """The fault of the server's certificate; empty if none is found."""
     settings = target.settings
     try:
         context = ssl.create_default_context(cafile=settings.ca_certificate)

@@ -72,7 +72,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         return store
 
     async def _wait_for_server(self, store: PostgresqlStore) -> None:
-        """Raises DatabaseError: it is there, and trying again would not help."""
+        """Raises DatabaseError: the server is back, and its database cannot be used."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_outage, store)
             for pause in pauses_between_attempts():
@@ -141,13 +141,13 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
     # --- Serving ---------------------------------------------------------------------------------
 
     async def health(self, store: PostgresqlStore, depth: HealthDepth) -> Health:
-        """Unhealthy, which has a node restarted, is only what a restart may help or must reveal:
-        damage, and another cluster's database. A server that is away is degraded."""
+        """Unhealthy restarts the node, so it is only for damage and for another cluster's database.
+        A server that is away makes the node degraded."""
         if store.pool.outage is not None:
             return Health(HealthState.DEGRADED, store.pool.outage.describe())
         if depth is HealthDepth.SHALLOW:
             return HEALTHY
-        # A little less than the check may take, so that what is slow has a name.
+        # A little less than the check may take, so that the error names the slow part.
         seconds = depth.deadline * 0.8
         started = time.perf_counter()
         try:

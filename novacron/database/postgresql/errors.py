@@ -176,7 +176,7 @@ def map_result(
         return read_only(where, why)
     if code == CANCELLED:
         if "user request" in why:
-            # Not this node's: what it cancels itself is not asked about.
+            # Another session cancelled it: this node's own cancellations never get here.
             return DatabaseTransientError(
                 "a statement was ended at the server",
                 why=why,
@@ -349,14 +349,14 @@ _CERTIFICATES = (
     (("alert", "certificate"), _REFUSED_OURS, _RENEW, "certificate"),
     (("alert", "unknown ca"), _REFUSED_OURS, _RENEW, "certificate"),
 )
-"""What must be in the text; what failed, what to do, and the key. The first that fits."""
+"""Words in libpq's text, then message, remedy and key. The first matching row wins."""
 _TLS = ("certificate", "does not support ssl", "ssl error", "tls", "server name")
 _DEFECT = "this is a defect in NovaCron; report it with this message"
 
 
 def first_line(text: str) -> str:
     """libpq names host and port before what it says, which the error does already."""
-    # What it adds, whether a server runs there, is asked by the error as well.
+    # libpq's hint repeats our own remedy.
     line = " ".join(text.split()).partition(" Is the server running")[0]
     for mark in ("FATAL: ", "failed: "):
         if mark in line:

@@ -144,7 +144,7 @@ class Pool:
             self._put(connection)
         else:
             connection.close()
-            # Those who wait for one in use may have to open one after all.
+            # Calls that wait for a connection in use may have to open one after all.
             self._returned.unpark_all()
         if self._closed and not self.used:
             self._unused.set()
@@ -169,8 +169,8 @@ class Pool:
         return None
 
     async def _open_or_wait(self, mode: Mode | None, deadline: float) -> Connection:
-        """A new connection; where the server lets nobody else in, the next that comes free: it is
-        full, or a password was changed there that is not changed here yet, and what is open serves."""
+        """A new connection, or the next free one if the server refuses new ones: it is full, or the
+        password was changed there first."""
         while True:
             now = trio.current_time()
             if self.refusal is None or not self.connections or now >= self.dial_after:
@@ -183,7 +183,7 @@ class Pool:
                     self.refusal = error
                 else:
                     return connection
-            # Those who wait ask anew one at a time, now and then.
+            # One waiting call at a time tries to connect again.
             with trio.move_on_at(min(deadline, self.dial_after)):
                 await self._wait(self._returned.park, math.inf)
             self.check()
@@ -194,8 +194,8 @@ class Pool:
                 raise _again(self.refusal)
 
     def _is_refusal(self, error: NovaCronError) -> bool:
-        """Whether what is open serves although nothing more can be opened. Where all servers say that
-        they take no changes, what is open is told so too, by its next change."""
+        """Whether the open connections still work after *error*. If the server has become read-only,
+        each of them finds out with its next change."""
         return bool(self.connections) and not isinstance(
             error, DatabaseAwayError | DatabaseStaleError | DatabaseLimitError
         )
@@ -269,7 +269,7 @@ class Pool:
         if self._is_refusal(error):
             if self.refusal is None:
                 logger.warning(
-                    "PostgreSQL lets nobody else in; the connections that are open go on",
+                    "PostgreSQL refuses new connections; the open ones stay in use",
                     extra={"server": self.server, "why": str(error)},
                 )
             self.refusal = error
@@ -318,7 +318,7 @@ class Pool:
                 connection.close()
 
     async def close(self, grace: float) -> None:
-        """Give what is under way *grace* seconds, then end it."""
+        """Give running statements *grace* seconds, then end them."""
         self._closed = True
         for scope in self._waiters:
             scope.cancel()

@@ -267,7 +267,7 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
     timeout = max(LEAST_TIMEOUT, target.settings.connect_timeout)
     parameters = target.parameters(endpoint, None) | {"connect_timeout": str(round(timeout))}
     parameters["application_name"] = "novacron database"
-    # What comes later holds.
+    # A later option overrides an earlier one.
     parameters["options"] += " " + options(_changes(target))
     try:
         return psycopg.Connection[Any].connect(

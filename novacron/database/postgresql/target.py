@@ -46,8 +46,8 @@ class Endpoint(Record):
         return self.host.startswith("/")
 
     @property
-    def is_here(self) -> bool:
-        """Whether what is sent to it stays on this machine."""
+    def is_local(self) -> bool:
+        """Whether traffic to it stays on this machine."""
         return self.is_socket or is_loopback(self.host)
 
     @property
@@ -109,7 +109,7 @@ class Target:
     def _check(self, settings: PostgresqlSettings) -> None:
         if settings.tls == "off" and not settings.plaintext:
             for endpoint in self.endpoints:
-                if not endpoint.is_here:
+                if not endpoint.is_local:
                     raise DatabaseInvalidError(
                         f"refusing to talk to {endpoint.address} in the clear",
                         why=f"{KEY}.tls is off, and that is another machine",
@@ -202,7 +202,7 @@ class Target:
             "idle_in_transaction_session_timeout": duration(max(60.0, 2 * self.query_timeout)),
             # A statement whose caller died goes on to no purpose otherwise.
             "client_connection_check_interval": "2s",
-            # So much that a commit which no standby has says so.
+            # A commit that no standby confirmed is reported as a warning.
             "client_min_messages": "warning",
             # With fewer, numbers come back as others than were written.
             "extra_float_digits": "1",
@@ -214,8 +214,8 @@ class Target:
         return options(
             {
                 **self.pinned,
-                # Nor must a node whose machine lost its power hold locks, that of who migrates among
-                # them, for the two hours that are the kernel's default. No effect on a Unix socket.
+                # A node that lost its power must not hold its locks for the two hours that are the
+                # kernel's default. No effect on a Unix socket.
                 "tcp_keepalives_idle": str(KEEPALIVE_SECONDS),
                 "tcp_keepalives_interval": "3",
                 "tcp_keepalives_count": "3",

@@ -81,8 +81,7 @@ class SqliteEngine(Engine[SqliteStore]):
                 await trio.to_thread.run_sync(_note_suspicion, store.path)
 
     async def health(self, store: SqliteStore, depth: HealthDepth) -> Health:
-        """Healthy says that nothing is known to be wrong. What was lost at the boot of this
-        process stays in the answer until it ends."""
+        """Data that were lost at boot keep the node degraded until its process ends."""
         health = await self._check(store, depth)
         if health.state is HealthState.HEALTHY and self._losses:
             return Health(HealthState.DEGRADED, "; ".join(self._losses), health.details)
@@ -93,7 +92,7 @@ class SqliteEngine(Engine[SqliteStore]):
             return Health(HealthState.UNHEALTHY, f"the database {store.path} is damaged")
         if depth is HealthDepth.SHALLOW:
             return HEALTHY
-        # A little less than the check may take, so that what is slow has a name.
+        # A little less than the check may take, so that the error names the slow part.
         seconds = depth.deadline * 0.8
         started = time.perf_counter()
         try:

@@ -32,7 +32,7 @@ def sqlite_snapshot() -> str:
         path.touch()
         upgrade(path)
         with contextlib.closing(open_reader(path)) as raw:
-            # Whoever runs the script says where its transaction begins and ends.
+            # The caller decides where its transaction begins and ends.
             dump = [
                 text for text in raw.iterdump() if text not in ("BEGIN TRANSACTION;", "COMMIT;")
             ]

@@ -1,4 +1,4 @@
-"""Whose database this is where a whole cluster shares it: the authority its nodes trust."""
+"""The owner of a shared database: the authority that the cluster's nodes trust."""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,4 +1,4 @@
-"""Where the audit log of each node stood when: what the node itself cannot make undone."""
+"""Checkpoints of each node's audit log, kept where the node cannot rewrite them."""
 
 import sqlalchemy as sa
 from alembic import op
