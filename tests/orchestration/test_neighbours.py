@@ -12,7 +12,7 @@ from novacron.orchestration.hosts import neighbours
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.reports import Reports
 from novacron.orchestration.hosts.status import HostStatus, processor, read_host
-from novacron.orchestration.moving.peers import Node
+from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 from tests.orchestration.twins import Switchboard
 
@@ -200,7 +200,11 @@ async def test_a_node_that_starts_is_no_older_release(board):
 
     other.answer("vm.room", room)
     [found] = await a.neighbours.look()
-    assert (found.state, found.host.version, found.host.free_memory_bytes) == ("older", "0.1.0", 5)
+    assert (
+        found.state,
+        found.host.version,
+        found.host.memory_limit_bytes - found.host.memory_committed_bytes,
+    ) == ("older", "0.1.0", 5)
     assert found.host.cordoned
 
 
