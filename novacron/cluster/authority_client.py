@@ -9,13 +9,17 @@ from __future__ import annotations
 
 import contextlib
 import hmac
+import http.client
 import json
 import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
+from cryptography import x509
+
+from novacron.address import join_address
 from novacron.cluster.errors import (
     AuthorityUnreachableError,
     JoinAnswerError,
@@ -23,20 +27,17 @@ from novacron.cluster.errors import (
     NotTheInterfaceError,
     WrongAuthorityError,
 )
-from novacron.errors import NovaCronError, SecurityError
+from novacron.errors import NovaCronError
 from novacron.security.errors import CertificateError, ClockSetBackError
 from novacron.security.pki import inspection
-from novacron.security.pki.join_token import JoinTokenText
-
-if TYPE_CHECKING:
-    from cryptography import x509
+from novacron.security.pki.join_tokens import JoinTokenText
 
 CONNECT_TIMEOUT: Final = 10.0
 """Seconds for the connection and for TLS, each."""
 ANSWER_TIMEOUT: Final = 35.0
 """Seconds for the answer: ``api.request_timeout`` of the other side, and a little."""
 WHOLE_TIMEOUT: Final = 60.0
-"""Seconds for all that comes after the connection. The others count from byte to byte, and whoever sends
+"""Seconds for all that comes after the connection. The others count from byte to byte, and a server that sends
 one now and then would hold this command, and the data directory with it, for ever."""
 MAX_ANSWER: Final = 2 * 1024 * 1024
 """Bytes: certificates are 2 KiB; the list of revoked ones may be 650 KiB as PEM."""
@@ -72,7 +73,7 @@ def ask(
       JoinRefusedError: it refuses; its reason is in the message.
       JoinAnswerError: it answers something else.
     """
-    where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    where = join_address(host, port)
     with _connect(host, port, where) as connection, _ended_in_time(connection, where):
         tls = _secure(connection, where)
         with tls:
@@ -86,7 +87,7 @@ def ask(
                     remedy="name the REST interface, by default port 7400 (api.port there)",
                     key="api.port",
                 )
-            agree(_loaded(presented))
+            agree([inspection.load_der(der) for der in presented])
             return _exchange(tls, where, token, request), authority
 
 
@@ -193,13 +194,7 @@ def _presented(tls: ssl.SSLSocket) -> list[bytes]:
 
 
 _DER: Final = 2
-"""What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
-
-
-def _loaded(presented: Sequence[bytes]) -> list[x509.Certificate]:
-    from cryptography import x509
-
-    return [x509.load_der_x509_certificate(der) for der in presented]
+"""Python's ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
 
 
 def check_presented(
@@ -213,11 +208,9 @@ def check_presented(
       WrongAuthorityError, ClockSetBackError, CertificateError: see :func:`ask`.
     """
     try:
-        chain = _loaded(presented)
+        chain = [inspection.load_der(der) for der in presented]
         hashes = [inspection.key_hash(each.public_key()) for each in chain]
-        for each in chain:
-            inspection.look_through(each)
-    except inspection.faults() as exc:
+    except inspection.FAULTS as exc:
         raise _wrong(where, "what it showed is no certificate of ours", _LOOK) from exc
     matching = [
         each for each, hash in zip(chain, hashes, strict=True) if hmac.compare_digest(hash, pin)
@@ -265,8 +258,6 @@ def check_presented(
 def _exchange(
     tls: ssl.SSLSocket, where: str, token: JoinTokenText, request: bytes
 ) -> dict[str, Any]:
-    import http.client
-
     tls.settimeout(ANSWER_TIMEOUT)
     connection = http.client.HTTPConnection(where)
     connection.sock = tls
@@ -305,7 +296,7 @@ def _exchange(
     return found
 
 
-def _refusal(where: str, status: int, problem: dict[str, Any]) -> SecurityError | Any:
+def _refusal(where: str, status: int, problem: dict[str, Any]) -> NovaCronError:
     why = str(problem.get("detail") or problem.get("title") or f"status {status}")
     remedy, key = str(problem.get("remedy") or ""), str(problem.get("key") or "")
     if status == 404:

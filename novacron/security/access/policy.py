@@ -1,12 +1,16 @@
-"""Who may do what: the one table, and the one decision, for every way into a node.
+"""The role check: :data:`RULES` says which role each action needs, and :func:`decide` applies it.
 
-An action is what is done, whichever way it was asked for: REST maps its routes to actions, requests
-of peers are actions by their own names. What is not in the table is denied.
+``api/rest/gate.py`` calls it for every call by REST, gRPC and WebSocket, and
+``network/authorization.py`` for every request of a peer. A call that one node passes on
+is checked again by the node that answers.
 
-A caller's *resources* narrow what its role gives, see :mod:`novacron.security.access.resources`. Of each kind
-of resource they name, only what they name is the caller's; kinds they do not name are as the role
-gives them. An action that concerns none of the kinds they name is denied, but for looking at what any
-viewer may see of the node: so a kind that comes later is closed to tokens made before.
+Each row in ``api/operations`` names its action; a peer's request is an action by its own name. An
+action without a rule is denied.
+
+A token may be narrowed to *resources* (:mod:`novacron.security.access.resources`). If it names
+tenants, it reaches only those tenants, and likewise for directories. An action that concerns none of
+the kinds it names is denied, except for reading what any viewer may see of the node. So a kind of
+resource that is added later is closed to older narrowed tokens.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from novacron.security.access.roles import Principal, Role
 
 
 class Rule(Record):
-    """What an action needs."""
+    """The role that an action needs."""
 
     role: Role | None
     """The least role of a person or program; None: no such role will do."""
@@ -33,7 +37,7 @@ class Rule(Record):
 
 
 _TRANSFER = ("tenant", "directory")
-"""Whose files, and which of this node."""
+"""A transfer concerns the tenant that owns the files, and their directory on this node."""
 
 RULES: dict[str, Rule] = {
     "status.read": Rule(Role.VIEWER, node=True),
@@ -43,7 +47,7 @@ RULES: dict[str, Rule] = {
     "boot.read": Rule(Role.VIEWER),
     "alert.read": Rule(Role.VIEWER),
     "alert.test": Rule(Role.OPERATOR, changes=True),
-    # Addresses, paths and references to secrets: not secret, but a map for whoever breaks in.
+    # Addresses, paths and references to secrets: not secret, but a map for an intruder.
     "configuration.read": Rule(Role.OPERATOR),
     "environment.read": Rule(Role.VIEWER),
     "environment.refresh": Rule(Role.OPERATOR, changes=True),
@@ -108,7 +112,7 @@ RULES: dict[str, Rule] = {
     "token.create": Rule(Role.ADMIN, changes=True),
     "token.revoke": Rule(Role.ADMIN, changes=True),
     "token.rotate": Rule(Role.ADMIN, changes=True),
-    # Numbers, times and hashes: whoever is to look whether a log was rewritten needs no more rights.
+    # Numbers, times and hashes: an auditor who checks a log needs no further rights.
     "anchors.read": Rule(Role.VIEWER),
     # For join tokens alone, and all that they are for.
     "node.join": Rule(Role.JOIN, changes=True),
@@ -131,7 +135,7 @@ RULES: dict[str, Rule] = {
     "state.gossip": Rule(None, node=True),
     "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
-    # Which cached values have changed: whoever says so has them made anew.
+    # Which cached values have changed: the worst a peer can cause is a reload.
     "cache.changed": Rule(None, node=True),
     # Which authorities are trusted, signed by them; and, signed by each node, that it trusts them.
     "trust.roots": Rule(None, node=True),
@@ -186,7 +190,7 @@ class Decision(Record):
     allowed: bool
     action: str
     why: str
-    """Which rule decided, as a sentence for people."""
+    """The rule that decided, as a sentence for people."""
     remedy: str = ""
 
 
@@ -216,7 +220,7 @@ def decide(
 def _by_role(role: Role, action: str, rule: Rule) -> Decision:
     allowed = rule.node if role is Role.NODE else rule.role is not None and role.allows(rule.role)
     if allowed:
-        return Decision(True, action, f"{action} is allowed for the role {role.value}")
+        return Decision(True, action, f"{action} is allowed for the role {role}", "")
     remedy = (
         f"use a token with the role {rule.role.value}"
         if rule.role is not None
