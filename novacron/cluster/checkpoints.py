@@ -75,7 +75,7 @@ class CheckpointTable:
 
     async def add(self, anchor: AuditCheckpoint) -> bool:
         """Note *anchor*; False where it is noted already."""
-        added = await self._database.execute(
+        added = await self._database.store.execute(
             f"INSERT INTO audit_anchor ({_COLUMNS})"
             " VALUES (:node_id, :seq, :hash, :recorded) ON CONFLICT DO NOTHING",
             anchor._asdict(),
@@ -86,7 +86,7 @@ class CheckpointTable:
     async def around(self, node_id: str, seq: int) -> list[AuditCheckpoint]:
         """The newest anchors at or before the record *seq*, and all after it (a hundred in all): what a
         log that ends with *seq* can be asked about. Oldest first."""
-        rows = await self._database.fetch_all(
+        rows = await self._database.store.fetch_all(
             f"SELECT {_COLUMNS} FROM audit_anchor WHERE node_id = :node_id"
             " AND seq >= COALESCE((SELECT max(seq) FROM audit_anchor"
             " WHERE node_id = :node_id AND seq <= :seq), 0) ORDER BY seq, recorded LIMIT 100",
@@ -98,7 +98,7 @@ class CheckpointTable:
     async def newest(self, node_id: str) -> list[AuditCheckpoint]:
         """The last :data:`KEPT` of the node *node_id*, or where that is empty the newest of each; newest
         first."""
-        rows = await self._database.fetch_all(
+        rows = await self._database.store.fetch_all(
             _OF_ONE if node_id else _NEWEST_OF_EACH,
             {"kept": KEPT} | ({"node_id": node_id} if node_id else {}),
             limit=KEPT,
@@ -108,14 +108,14 @@ class CheckpointTable:
 
     async def may_change(self) -> bool:
         """Whether the database lets the nodes change or remove anchors. SQLite always does."""
-        if self._database.engine != "postgresql":
+        if self._database.store.engine != "postgresql":
             return True
-        row = await self._database.fetch_one(_MAY_CHANGE, within=QUERY_TIMEOUT)
+        row = await self._database.store.fetch_one(_MAY_CHANGE, within=QUERY_TIMEOUT)
         return row is None or bool(row[0])
 
     async def thin(self, node_id: str) -> int:
         """Remove all but the newest :data:`KEPT` of *node_id*; how many went."""
-        return await self._database.execute(
+        return await self._database.store.execute(
             "DELETE FROM audit_anchor WHERE node_id = :node_id AND seq <= (SELECT seq"
             " FROM audit_anchor WHERE node_id = :node_id ORDER BY seq DESC LIMIT 1 OFFSET :kept)",
             {"node_id": node_id, "kept": KEPT},

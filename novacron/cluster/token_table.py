@@ -53,14 +53,14 @@ class TokenTable:
     async def read(self, id: str) -> TokenRow | None:
         sql = f"SELECT {_COLUMNS} FROM api_token WHERE id = :id"
         with _outage("check the cluster token"):
-            row = await self._database.fetch_one(sql, {"id": id}, within=QUERY_TIMEOUT)
+            row = await self._database.store.fetch_one(sql, {"id": id}, within=QUERY_TIMEOUT)
         return None if row is None else _read(row)
 
     async def rows(self) -> list[TokenRow]:
         """Every token, oldest first."""
         sql = f"SELECT {_COLUMNS} FROM api_token ORDER BY created, id"
         with _outage("list the tokens"):
-            found = await self._database.fetch_all(
+            found = await self._database.store.fetch_all(
                 sql, limit=2 * TOKEN_LIMIT, within=2 * QUERY_TIMEOUT
             )
         return [_read(row) for row in found]
@@ -70,7 +70,7 @@ class TokenTable:
         sql = "DELETE FROM api_token WHERE revoked < :horizon OR expires < :horizon"
         await self._change("make", sql, horizon=token.created - KEEP_DEAD)
         with _outage("make the token"):
-            row = await self._database.fetch_one(
+            row = await self._database.store.fetch_one(
                 "SELECT count(*) FROM api_token WHERE revoked IS NULL"
                 " AND (expires IS NULL OR expires > :now)",
                 {"now": token.created},
@@ -116,7 +116,7 @@ class TokenTable:
 
     async def _change(self, verb: str, sql: str, **parameters: Any) -> bool:
         with _outage(f"{verb} the token"):
-            return await self._database.execute(sql, parameters, within=QUERY_TIMEOUT) > 0
+            return await self._database.store.execute(sql, parameters, within=QUERY_TIMEOUT) > 0
 
 
 def _read(row: tuple[Any, ...]) -> TokenRow:

@@ -25,7 +25,7 @@ from novacron.component import (
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.engine import COMPONENT, Dependencies, Engine
-from novacron.database.store import FETCH_LIMIT, DatabaseUnavailableError, Parameters, Row, Store
+from novacron.database.store import DatabaseUnavailableError, Store
 from novacron.durable import check_directory
 from novacron.environment import Identity
 from novacron.security import Security
@@ -38,7 +38,7 @@ def _undo_migration(arguments: Mapping[str, Any]) -> None:
 
 
 class Database(PatientComponent, ObservableComponent):
-    """A :class:`~novacron.database.store.Store` once it is initialized.
+    """Opens the configured engine. Ask for :attr:`store` at each use: a restart makes a new one.
 
     The engine is imported when it is opened: a node pays for the one it has.
 
@@ -132,32 +132,6 @@ class Database(PatientComponent, ObservableComponent):
         if self._engine is None or self._store is None:
             return {}
         return {**self._engine.describe(self._store), **self._store.statistics()._asdict()}
-
-    # --- The store -------------------------------------------------------------------------------
-
-    @property
-    def engine(self) -> str:
-        return self.store.engine
-
-    async def fetch_all(
-        self,
-        sql: str,
-        parameters: Parameters | None = None,
-        *,
-        limit: int = FETCH_LIMIT,
-        within: float | None = None,
-    ) -> list[Row]:
-        return await self.store.fetch_all(sql, parameters, limit=limit, within=within)
-
-    async def fetch_one(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
-    ) -> Row | None:
-        return await self.store.fetch_one(sql, parameters, within=within)
-
-    async def execute(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
-    ) -> int:
-        return await self.store.execute(sql, parameters, within=within)
 
 
 def _postgresql_engine(dependencies: Dependencies) -> Engine[Any]:

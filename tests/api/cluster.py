@@ -34,7 +34,9 @@ class Shared:
     """A database of several nodes, which can be away, slow, and counts how often it is asked."""
 
     def __init__(self, store: Store) -> None:
-        self.store = store
+        self.store = self
+        self.real = store
+        self.engine = store.engine
         self.away = False
         self.asked = 0
         self.gate: trio.Event | None = None
@@ -51,19 +53,19 @@ class Shared:
         self, sql: str, parameters: Parameters | None = None, **options: Any
     ) -> Row | None:
         await self._reach()
-        return await self.store.fetch_one(sql, parameters, **options)
+        return await self.real.fetch_one(sql, parameters, **options)
 
     async def fetch_all(
         self, sql: str, parameters: Parameters | None = None, **options: Any
     ) -> list[Row]:
         await self._reach()
-        return await self.store.fetch_all(sql, parameters, **options)
+        return await self.real.fetch_all(sql, parameters, **options)
 
     async def execute(self, sql: str, parameters: Parameters | None = None, **options: Any) -> int:
         await self._reach()
         if self.changes is not None:
             await self.changes.wait()
-        return await self.store.execute(sql, parameters, **options)
+        return await self.real.execute(sql, parameters, **options)
 
 
 class Cluster:

@@ -13,7 +13,7 @@ from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.security import Role
 from novacron.security.audit.checkpoints import AuditCheckpoint
 from tests.api.calling import calling
-from tests.api.cluster import sqlite_store
+from tests.api.cluster import Shared, sqlite_store
 from tests.api.conftest import Node
 
 FIRST, SECOND = (f"{digit * 8}-1111-4111-8111-111111111111" for digit in "12")
@@ -32,7 +32,7 @@ class Sharing(Node):
 
     def api(self, **settings: Any) -> Api:
         api = super().api(**settings)
-        api._services = api._services._replace(database=self.store)
+        api._services = api._services._replace(database=Shared(self.store))
         return api
 
 
@@ -43,7 +43,7 @@ async def test_anybody_who_may_look_gets_the_anchors_of_one_node_or_the_newest_o
         script = SQLITE_SNAPSHOT.read_text()
         start = script.index("CREATE TABLE audit_anchor")
         await store.execute(script[start : script.index(";", start)])
-        table = CheckpointTable(store)
+        table = CheckpointTable(Shared(store))
         anchors = [
             AuditCheckpoint(FIRST, 3, "a" * 64, 1_800_000_000.0),
             AuditCheckpoint(SECOND, 9, "b" * 64, 1_800_000_001.0),

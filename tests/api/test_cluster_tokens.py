@@ -71,7 +71,7 @@ async def test_only_a_hash_is_in_the_database_and_not_even_that_in_the_cache(
 ) -> None:
     id, secret = await cluster.token()
     await cluster.first.authenticate(secret, HERE)
-    row = await cluster.database.store.fetch_one("SELECT * FROM api_token")
+    row = await cluster.database.real.fetch_one("SELECT * FROM api_token")
     assert secret.split("_", 2)[2] not in str(row)
     cached = await cluster.cache.get(f"api-token:{id}")
     assert cached is not None

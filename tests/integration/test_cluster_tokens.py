@@ -11,7 +11,7 @@ import trio
 from bench.servers.redis import RedisServer
 from novacron.cluster.token_table import ClusterTokensUnavailableError
 from novacron.cluster.tokens import ClusterTokens
-from tests.api.cluster import postgresql_store, table_of_tokens
+from tests.api.cluster import Shared, postgresql_store, table_of_tokens
 from tests.cache.redis_nodes import Node, introduce, new_prefix
 from tests.servers import Cluster, postgresql_cluster
 
@@ -52,7 +52,7 @@ async def two_nodes(database: Cluster, redis: RedisServer, *, bound: float) -> A
             node = Node(prefix, redis.port, max_staleness=STALENESS, timeout=0.5)
             cache = await stack.enter_async_context(node.connected())
             caches.append(node)
-            tokens.append(ClusterTokens(store, cache, bound))
+            tokens.append(ClusterTokens(Shared(store), cache, bound))
         introduce(*caches)
         yield Nodes(caches, tokens)
 

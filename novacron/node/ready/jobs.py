@@ -47,7 +47,7 @@ class BackgroundJobs(ObservableComponent):
 
     def jobs(self) -> list[Job]:
         found = []
-        if self._database.engine == "sqlite":
+        if self._database.store.engine == "sqlite":
             # SQLite's manual asks for it "every few hours" on connections that live long.
             found.append(Job("database_optimize", 4 * 3600.0, self._optimize))
         if self._environment is not None:
@@ -56,7 +56,7 @@ class BackgroundJobs(ObservableComponent):
         return found
 
     async def _optimize(self) -> None:
-        await self._database.execute("PRAGMA optimize")
+        await self._database.store.execute("PRAGMA optimize")
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         for job in self.jobs():

@@ -14,6 +14,7 @@ import trio
 
 from novacron.cluster import checkpoints
 from novacron.cluster.checkpoints import Checkpoints, CheckpointTable
+from novacron.database.component import Database
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.store import DatabaseUnavailableError
 from novacron.security.audit.checkpoints import AuditCheckpoint
@@ -24,12 +25,6 @@ from tests.security.stand_ins import NODE_ID, OTHER_ID, prepared
 from tests.servers import Cluster
 
 SCHEMA = re.search(r"CREATE TABLE audit_anchor \(.*?\n\)", SQLITE_SNAPSHOT.read_text(), re.DOTALL)
-
-
-class Database(Shared):
-    @property
-    def engine(self) -> str:
-        return self.store.engine
 
 
 class Node:
@@ -81,7 +76,7 @@ async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
         async with opened(request.param, request, tmp_path) as store:
             assert SCHEMA is not None
             await store.execute(SCHEMA.group().replace("DOUBLE", "DOUBLE PRECISION"))
-            made = Node(Database(store), tmp_path / "node")
+            made = Node(Shared(store), tmp_path / "node")
             yield made
             made.stop()
 

@@ -30,6 +30,7 @@ class Table:
 
     def __init__(self) -> None:
         self.rows: list[dict[str, Any]] = []
+        self.store = self
         self.tried = 0
         self.away = False
         self.hangs = False
