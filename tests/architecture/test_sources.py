@@ -55,8 +55,6 @@ IN_A_WORKER = "runs in a worker thread, as its caller's docstring says"
 ALLOWED_BLOCKING = {
     ("novacron/environment/ports.py", "socket.getaddrinfo"): "numeric, or in a worker thread",
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/database/copies/sqlite_tables.py", "time.sleep"): "a command has no event loop",
-    ("novacron/database/sqlite/opening.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/postgresql/migrate.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/storage.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,
