@@ -3,7 +3,7 @@
 A component's constructor is its dependency list. The engine reads the type hints of ``__init__``:
 
 * ``security: Security`` (a :class:`Component` subclass) is a requirement: started first.
-* ``cache: Cache | None`` is a wish: ordered after it, started without it. The argument is ``None``
+* ``cache: Cache | None`` is optional: ordered after it, started without it. The argument is ``None``
   only where this node has no such component; otherwise ask ``cache.available``.
 * anything else (a settings class, :class:`NodeView`, :class:`UndoLog`, …) is a value that the
   composition root or the engine provides, looked up by its type.
@@ -272,7 +272,7 @@ class ComponentStatus(Record):
 
 
 class NodeView(Protocol):
-    """What a component may see of the node it runs in. Provided by the engine."""
+    """A component's view of the node it runs in. Provided by the engine."""
 
     @property
     def boot_id(self) -> str: ...
@@ -304,7 +304,7 @@ class NodeView(Protocol):
         ...
 
     def degraded(self) -> Sequence[JsonObject]:
-        """What serves with less or not at all: objects with ``name``, ``why``, and where known
+        """The components that are degraded or down: objects with ``name``, ``why``, and where known
         ``remedy``, ``key``, ``fallback``. Empty exactly when :attr:`state` is not degraded."""
         ...
 

@@ -52,19 +52,15 @@ BLOCKING = {
     "asyncio.run",
 }
 IN_A_WORKER = "runs in a worker thread, as its caller's docstring says"
-NUMERIC = "the host is a number, so no name server is asked"
 ALLOWED_BLOCKING = {
-    ("novacron/environment/ports.py", "socket.getaddrinfo"): IN_A_WORKER,
+    ("novacron/environment/ports.py", "socket.getaddrinfo"): "numeric, or in a worker thread",
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/database/copies/sqlite_tables.py", "time.sleep"): "a command has no event loop",
-    ("novacron/database/sqlite/opening.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/postgresql/migrate.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/security/filelock.py", "time.sleep"): IN_A_WORKER,
+    ("novacron/security/storage.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/environment/listening.py", "socket.getaddrinfo"): NUMERIC,
     ("novacron/cli/watching.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (
@@ -74,7 +70,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/rotation.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/events.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/logs.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/redrawing.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
 }
 
 

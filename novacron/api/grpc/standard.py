@@ -13,14 +13,14 @@ from novacron.api.grpc.messages import FILES, POOL
 from novacron.api.grpc.methods import SERVICE
 from novacron.api.rest.call import Disconnected
 from novacron.errors import NovaCronError
-from novacron.http.stopping import Stopping
+from novacron.http.server import Stopping
 
 SERVICES = [f"{file.package}.{one.name}" for file in FILES.values() for one in file.service]
 SMALL = 1024
 """Bytes of a request to either."""
 
 PROBES = {"": "/readyz", SERVICE: "/readyz", "liveness": "/livez", "startup": "/startupz"}
-"""What a client may ask the health of, and the probe that says it."""
+"""The probe behind each service name of the health protocol."""
 ARRIVAL = 10.0
 """Seconds for a request to arrive."""
 LOOK_AGAIN = 1.0

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.sqlite.connection import open_reader
-from novacron.database.sqlite.migrate import upgrade
+from novacron.database.sqlite.schema import upgrade
 
 HEADER = """\
 -- What all migrations produce in an empty SQLite database. Generated from them by
@@ -32,7 +32,7 @@ def sqlite_snapshot() -> str:
         path.touch()
         upgrade(path)
         with contextlib.closing(open_reader(path)) as raw:
-            # Whoever runs the script says where its transaction begins and ends.
+            # The caller decides where its transaction begins and ends.
             dump = [
                 text for text in raw.iterdump() if text not in ("BEGIN TRANSACTION;", "COMMIT;")
             ]

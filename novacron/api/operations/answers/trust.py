@@ -1,4 +1,4 @@
-"""What operations on tokens, certificates and audit logs answer."""
+"""Answer records of the operations on tokens, certificates and audit logs."""
 
 from typing import Literal
 
@@ -23,7 +23,9 @@ class TokenView(Answer):
         description="How long its secret before the last rotation is still accepted."
     )
     scope: Scope = Field(description="Who takes it.")
-    created_by: str | None = Field(None, description="Of a cluster's: who made it.")
+    created_by: str | None = Field(
+        None, description="Who made it; only for a token of the cluster."
+    )
 
 
 class TokenList(Answer):
@@ -111,6 +113,6 @@ class AnchorList(Answer):
 class AuditPage(Answer):
     """Records of the audit log, newest first."""
 
-    records: list[Object] = Field(description="`docs/reference/audit-log.md` has their members.")
+    records: list[Object] = Field(description="`docs/guide/audit.md` has their members.")
     next: int | None = Field(description="What to give as `before`; null: there are no older ones.")
     damaged: int = Field(description="Lines that were left out because they fail their own hash.")

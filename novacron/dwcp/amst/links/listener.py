@@ -17,8 +17,7 @@ import trio
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
 from novacron.dwcp.amst.links.wire import HELLO_BYTES, FrameError, read_hello
 from novacron.dwcp.errors import StreamDeniedError
-from novacron.environment.listening import Listening, open_listening
-from novacron.environment.ports import Listener
+from novacron.environment.ports import Listener, Listening, open_listening
 
 logger = logging.getLogger("novacron.dwcp")
 

@@ -1,0 +1,202 @@
+"""SQLite's lifecycle: open, check and migrate the file at boot, and watch its health afterwards."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from novacron.component import HEALTHY, Health, HealthDepth, HealthState
+from novacron.database.engine import COMPONENT, HEARTBEAT, Dependencies, Engine
+from novacron.database.schema import revisions
+from novacron.database.sqlite.backup import make_backup, prune_backups
+from novacron.database.sqlite.errors import damaged
+from novacron.database.sqlite.files import file_id, suspect_marker
+from novacron.database.sqlite.schema import fill, upgrade
+from novacron.database.sqlite.startup import Opening, Plan, file_errors, open_database
+from novacron.database.sqlite.store import SqliteStore
+from novacron.database.store import DatabaseCorruptError, DatabaseLimitError
+from novacron.errors import DatabaseError
+
+logger = logging.getLogger("novacron.database")
+
+BACKGROUND_CHECK_SECONDS = 3600.0
+"""Longest time the check of a large file may take; at the 50 MB/s of a slow disk this is 180 GB."""
+
+
+class SqliteEngine(Engine[SqliteStore]):
+    def __init__(self, path: Path, dependencies: Dependencies) -> None:
+        super().__init__(dependencies)
+        self._path = path
+        self._suspect = False
+        self._file_id: tuple[int, int] | None = None
+        self._losses: list[str] = []
+
+    async def open(self, nursery: trio.Nursery) -> SqliteStore:
+        plan = Plan(
+            path=self._path,
+            data=self._dependencies.data,
+            node_id=self._dependencies.identity.node_id,
+            check=self._settings.integrity_check,
+            busy_timeout=self._settings.busy_timeout,
+            thorough=self._suspect,
+            progress=self._report_from_thread,
+        )
+        opening = await trio.to_thread.run_sync(open_database, plan)
+        if opening.writer is None:
+            opening = await self._migrate(plan, opening)
+        self._suspect = False
+        for notice in opening.notices:
+            self._dependencies.node.warn(notice)
+            logger.warning(notice, extra={"path": str(plan.path)})
+        # Kept over restarts of the component: the operator has to learn of it.
+        self._losses += opening.notices
+        self._file_id = opening.file_id
+        store = SqliteStore(
+            plan.path,
+            readers=self._settings.readers,
+            busy_timeout=self._settings.busy_timeout,
+            query_timeout=self._settings.query_timeout,
+        )
+        assert opening.writer is not None
+        store.adopt(writer=opening.writer, reader=opening.reader)
+        self._store = store
+        self.complete.set()
+        if opening.unchecked:
+            nursery.start_soon(self._check_in_background, store)
+        return store
+
+    async def close(self) -> None:
+        store, self._store = self._store, None
+        if store is not None:
+            self._suspect = self._suspect or store.damaged
+            await store.close()
+            if self._suspect:
+                await trio.to_thread.run_sync(_note_suspicion, store.path)
+
+    async def health(self, store: SqliteStore, depth: HealthDepth) -> Health:
+        """Data that were lost at boot keep the node degraded until its process ends."""
+        health = await self._check(store, depth)
+        if health.state is HealthState.HEALTHY and self._losses:
+            return Health(HealthState.DEGRADED, "; ".join(self._losses), health.details)
+        return health
+
+    async def _check(self, store: SqliteStore, depth: HealthDepth) -> Health:
+        if store.damaged or self._suspect:
+            return Health(HealthState.UNHEALTHY, f"the database {store.path} is damaged")
+        if depth is HealthDepth.SHALLOW:
+            return HEALTHY
+        # A little less than the check may take, so that the error names the slow part.
+        seconds = depth.deadline * 0.8
+        started = time.perf_counter()
+        try:
+            with file_errors(store.path):
+                found = await trio.to_thread.run_sync(file_id, store.path)
+            if found != self._file_id:
+                return Health(
+                    HealthState.UNHEALTHY,
+                    f"the database {store.path} was moved, deleted or replaced while the node "
+                    "runs: what is written now goes to the file that was there. Stop the node, "
+                    "put that file back, start the node",
+                )
+            await self._beat(store, seconds)
+            details: dict[str, Any] = {"seconds": round(time.perf_counter() - started, 6)}
+            if depth is HealthDepth.FULL:
+                return await self._check_pages(store, seconds - details["seconds"], details)
+            return Health(HealthState.HEALTHY, "reads and writes", details)
+        except DatabaseLimitError as error:
+            return Health(HealthState.DEGRADED, str(error))
+        except DatabaseError as error:
+            return Health(HealthState.UNHEALTHY, str(error))
+
+    async def _check_pages(
+        self, store: SqliteStore, seconds: float, details: dict[str, Any]
+    ) -> Health:
+        try:
+            findings = await store.check(within=max(0.1, seconds))
+        except DatabaseLimitError:
+            return Health(
+                HealthState.HEALTHY,
+                "reads and writes; too large to check every page in time",
+                details,
+            )
+        if findings:
+            self._suspect = True
+            return Health(HealthState.UNHEALTHY, "; ".join(findings[:3]), details)
+        return Health(HealthState.HEALTHY, "reads and writes", details)
+
+    def describe(self, store: SqliteStore) -> Mapping[str, Any]:
+        return {"path": str(store.path)}
+
+    async def _migrate(self, plan: Plan, opening: Opening) -> Opening:
+        """Back up, note how to undo, migrate, open again."""
+        current, newest = opening.state.revision, revisions()[-1]
+        try:
+            self._report(f"migrating the database from version {current or 'none'} to {newest}")
+            if current is not None:
+                back_up = partial(make_backup, progress=self._report_from_thread)
+                with file_errors(plan.path):
+                    backup = await trio.to_thread.run_sync(
+                        back_up, opening.reader, plan.path, current
+                    )
+                await self._dependencies.undo.record(
+                    COMPONENT,
+                    "restore_backup",
+                    {"database": str(plan.path), "backup": str(backup), "revision": current},
+                )
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(opening.close)
+        # One thread call up to the open connections: a cancellation cannot come in between and
+        # leave them without an owner.
+        migrated = await trio.to_thread.run_sync(self._upgrade_and_open, plan, current)
+        migrated.notices[:0] = opening.notices
+        logger.info(
+            "database migrated", extra={"path": str(plan.path), "from": current, "to": newest}
+        )
+        return migrated
+
+    def _upgrade_and_open(self, plan: Plan, current: str | None) -> Opening:
+        if current is None:
+            fill(plan.path, plan.node_id)
+            return open_database(plan)
+        upgrade(plan.path)
+        # The copy just made is still needed to undo this boot, whatever is configured.
+        prune_backups(plan.path, max(1, self._settings.backups))
+        return open_database(plan)
+
+    async def _beat(self, store: SqliteStore, seconds: float) -> None:
+        """A real write and a real read, of a row that is there for this."""
+        beat = self._heartbeat()
+        await store.execute(HEARTBEAT, beat, within=seconds)
+        read = "SELECT boot_id FROM node_heartbeat WHERE node_id = :node_id"
+        if await store.fetch_one(read, beat, within=seconds) != (beat["boot_id"],):
+            raise DatabaseCorruptError(
+                f"the database {store.path} does not keep what is written",
+                why="the heartbeat read back is not the one written",
+                remedy="see whether another node or process writes to this file",
+                key="database.path",
+            )
+
+    async def _check_in_background(self, store: SqliteStore) -> None:
+        """Raising here fails the component; its restart checks in the foreground and repairs."""
+        findings = await store.check(within=BACKGROUND_CHECK_SECONDS)
+        if findings:
+            self._suspect = True
+            raise damaged(store.path, "; ".join(findings[:3]))
+
+    def _report_from_thread(self, message: str) -> None:
+        trio.from_thread.run_sync(self._report, message)
+
+
+def _note_suspicion(path: Path) -> None:
+    # Without room for it the restart within this process still knows, and a new process finds out
+    # by its check.
+    with contextlib.suppress(OSError):
+        suspect_marker(path).touch(mode=0o600)

@@ -1,0 +1,334 @@
+"""Opens the node's SQLite file at boot: checks it, and makes or repairs it where needed.
+
+One call, made in one worker thread, serves the common boot: the file is looked at, its pages are
+checked, schema and owner are compared, and the connections that did this go on to serve. What is
+wrong is decided here as well:
+
+* **Damaged**: set aside whole; the newest good backup takes its place, else an empty database. The
+  boot goes on and says so loudly, because a node that does not boot cannot be asked anything.
+* **Not ours** (newer schema, another node's, another program's) **or not usable** (permission,
+  read-only, no space): refused, untouched. Here going on would do harm or could not work.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import sqlite3
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from novacron.data_directory import DataDirectory
+from novacron.database.schema import revisions
+from novacron.database.sqlite import integrity
+from novacron.database.sqlite.backup import backup_directory, newest_good_backup, prepare_copy
+from novacron.database.sqlite.connection import FIRST_READ, open_patiently, open_reader, open_writer
+from novacron.database.sqlite.errors import mapped_errors
+from novacron.database.sqlite.files import (
+    file_id,
+    log_size,
+    rename_durably,
+    replacement,
+    suspect_marker,
+    sync_file,
+    temporary_database,
+    total_size,
+)
+from novacron.database.sqlite.schema import SchemaState, check_owner, fill, read_state, write_owner
+from novacron.database.sqlite.wal import count_lost_commits
+from novacron.database.store import (
+    DatabaseCorruptError,
+    DatabaseFullError,
+    DatabaseUnavailableError,
+    closed_on_error,
+)
+from novacron.durable import fsync_directory, make_directory
+from novacron.errors import DatabaseError
+from novacron.record import Record
+from novacron.units import MIB, NodeId
+
+FOREGROUND_CHECK_BYTES = 4 * MIB
+"""File and log together: up to here the check of a cached file takes under 4 ms and is made before
+the node serves; past it, in the background while it serves."""
+
+
+class Opening(Record):
+    """The result of :func:`open_database`. The caller closes it."""
+
+    reader: sqlite3.Connection
+    state: SchemaState
+    notices: list[str]
+    """Sentences for the operator, each about something that is lost."""
+    unchecked: bool
+    """The file is too large for a check before serving."""
+    writer: sqlite3.Connection | None = None
+    """None while a migration is pending."""
+    file_id: tuple[int, int] | None = None
+
+    def close(self) -> None:
+        self.reader.close()
+        if self.writer is not None:
+            self.writer.close()
+
+
+class Plan(Record):
+    """How to open."""
+
+    path: Path
+    data: DataDirectory
+    node_id: NodeId
+    check: str
+    """``quick``, ``full`` or ``off``, as ``database.integrity_check``."""
+    busy_timeout: float
+    thorough: bool = False
+    """Check now whatever the size: damage was met in this file before."""
+    progress: Callable[[str], None] | None = None
+
+
+def open_database(plan: Plan) -> Opening:
+    """Open the database of *plan*, making or repairing it where needed. Blocks.
+
+    Raises:
+      DatabaseError: refused or not usable; says why. The file is untouched.
+    """
+    with file_errors(plan.path), mapped_errors(plan.path):
+        return _open(plan)
+
+
+def _open(plan: Plan) -> Opening:
+    path = plan.path
+    make_directory(path.parent)
+    notices = _finish_earlier(plan)
+    created = False
+    for _ in range(3):
+        if not path.exists():
+            _create(plan, notices)
+            created = True
+        _check_access(path)
+        try:
+            opening = _inspect(plan, notices, skip_pages=created)
+            break
+        except (sqlite3.Error, DatabaseCorruptError, UnicodeDecodeError) as error:
+            if not integrity.is_damage_at_open(error):
+                raise
+            notices.append(_replace_damaged(plan, error))
+    else:
+        raise DatabaseUnavailableError(
+            f"the database {path} is damaged again as soon as it is written",
+            why="three files in a row could not be read back",
+            remedy="look at the kernel's log for the disk below it",
+            key="database.path",
+        )
+    with closed_on_error(opening):
+        suspect_marker(path).unlink(missing_ok=True)
+        if not _marker(path).exists():
+            _marker(path).touch(mode=0o600)
+            fsync_directory(path.parent)
+        if opening.state.revision != revisions()[-1]:
+            return opening
+        recovered = log_size(path) > 0
+        # Ready means writable, so take the lock once. That costs no wait for the disk.
+        writer = open_patiently(open_writer, path, "BEGIN IMMEDIATE; ROLLBACK", plan.busy_timeout)
+        with closed_on_error(writer):
+            if recovered:
+                # After a crash: start the log afresh, so that no leftover of a torn commit is
+                # ever taken for one that was lost (see wal.py).
+                writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").close()
+            if opening.state.node_id is None:
+                write_owner(writer, plan.node_id, time.time())
+            return opening._replace(writer=writer, file_id=file_id(path))
+
+
+def _inspect(plan: Plan, notices: list[str], *, skip_pages: bool) -> Opening:
+    path = plan.path
+    integrity.check_header(path)
+    reader = open_patiently(open_reader, path, FIRST_READ, plan.busy_timeout)
+    with closed_on_error(reader):
+        full = plan.check == "full"
+        suspect = plan.thorough or suspect_marker(path).exists()
+        unchecked = (suspect or plan.check != "off") and not skip_pages
+        if unchecked and (suspect or total_size(path) <= FOREGROUND_CHECK_BYTES):
+            integrity.check_pages(reader, path, full=full, progress=plan.progress)
+            unchecked = False
+        state = read_state(reader, path)
+        check_owner(state, path, plan.node_id)
+        if unchecked and state.revision != revisions()[-1]:
+            # A damaged file is neither worth a backup nor safe to migrate.
+            integrity.check_pages(reader, path, full=full, progress=plan.progress)
+            unchecked = False
+        if lost := count_lost_commits(path):
+            kept = integrity.keep_copy(path, plan.data)
+            notices.append(
+                f"the log of the database {path} was damaged: the last {lost} "
+                f"changes are lost, the database is as it was before them. File and log as they "
+                f"were found are kept in {kept}"
+            )
+    return Opening(reader, state, notices, unchecked)
+
+
+def _finish_earlier(plan: Plan) -> list[str]:
+    """Complete or clear away what a boot that was killed left; what to tell about it."""
+    path = plan.path
+    ready = replacement(path)
+    rests = (
+        integrity.finish_set_aside(path, plan.data),
+        integrity.set_orphans_aside(path, plan.data),
+    )
+    notices = [
+        f"parts of a damaged database were found and kept in {rest}"
+        for rest in rests
+        if rest is not None
+    ]
+    for name in os.listdir(path.parent):
+        if not name.startswith(f".{path.name}."):
+            continue
+        if name == ready.name and not path.exists():
+            # Prepared before the damaged file was moved away, so it is whole.
+            rename_durably(ready, path)
+            if _marker(path).exists():
+                notices.append(
+                    f"the database {path} was damaged; an earlier boot set it aside in "
+                    f"{plan.data.quarantine_area} and was killed before it could say so. A "
+                    "backup, or an empty database where there was none, has taken its place"
+                )
+        else:
+            path.with_name(name).unlink()
+    return notices
+
+
+def _replace_damaged(plan: Plan, error: Exception) -> str:
+    """The replacement is whole before the damaged file moves: without space for it nothing does,
+    and a kill in between is completed by the next boot."""
+    path = plan.path
+    if isinstance(error, DatabaseError):
+        why = error.why
+    elif hasattr(error, "sqlite_errorcode"):
+        why = f"SQLite says “{error}”"
+    else:
+        # The driver's own message would quote the stored value.
+        why = "it holds text that cannot be read"
+    backup = newest_good_backup(path, plan.node_id)
+    if backup is None:
+        ready = _make_new(plan)
+        # Must be there for good before the damaged file goes.
+        fsync_directory(path.parent)
+        how = "There was no good backup: the node started with an empty database"
+    else:
+        ready = prepare_copy(backup, path)
+        made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.stat().st_mtime))
+        how = f"The backup {backup.name} of {made} was restored; later changes are missing"
+    kept = integrity.set_aside(path, plan.data)
+    rename_durably(ready, path)
+    return (
+        f"the database {path} was damaged ({why}); it is kept unchanged in {kept}. {how}; see the "
+        "runbook database-corrupt"
+    )
+
+
+def _create(plan: Plan, notices: list[str]) -> None:
+    path = plan.path
+    if _marker(path).exists():
+        notices.append(
+            f"the database {path} was there at an earlier boot and is gone; the node started "
+            f"with an empty one (backups: {backup_directory(path)})"
+        )
+    rename_durably(_make_new(plan), path)
+
+
+def _make_new(plan: Plan) -> Path:
+    """Make an empty database under another name: whatever lies under its own name was whole once,
+    and a kill at the first boot leaves no half of one. The caller syncs the directory."""
+    path = plan.path
+    with temporary_database(path.with_name(f".{path.name}.new")) as temporary:
+        try:
+            fill(temporary, plan.node_id, scratch=True)
+        except DatabaseFullError as error:
+            raise _full(path) from error
+        sync_file(temporary)
+        os.rename(temporary, replacement(path))
+    return replacement(path)
+
+
+def _marker(path: Path) -> Path:
+    """An empty file that says a database was here, so that its loss is noticed."""
+    return path.with_name(f"{path.name}.created")
+
+
+@contextmanager
+def file_errors(path: Path) -> Iterator[None]:
+    """Map an OSError in the block, which handles the files of the database at *path*."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise _full(path) from error
+        if error.errno == errno.EROFS:
+            raise _read_only(path) from error
+        why = error.strerror or str(error)
+        raise DatabaseUnavailableError(
+            f"the database {path} cannot be opened",
+            why=f"{why}: {error.filename or path}; this process runs as {_user()}",
+            remedy="give this user read and write access to the file and its directory, "
+            "or set database.path",
+            key="database.path",
+        ) from error
+
+
+def _check_access(path: Path) -> None:
+    """Say plainly what SQLite would report as “unable to open” or, worse, at the first change."""
+    if path.is_dir():
+        raise DatabaseUnavailableError(
+            f"the database {path} cannot be opened",
+            why="it is a directory",
+            remedy="set database.path to a file",
+            key="database.path",
+        )
+    for place, need in ((path, os.R_OK | os.W_OK), (path.parent, os.R_OK | os.W_OK | os.X_OK)):
+        if os.access(place, need, effective_ids=True):
+            continue
+        if os.statvfs(place).f_flag & os.ST_RDONLY:
+            raise _read_only(path)
+        status = place.stat()
+        raise DatabaseUnavailableError(
+            f"the database {path} cannot be opened for writing",
+            why=f"permission denied: {place} has mode {status.st_mode & 0o7777:04o} and belongs to "
+            f"{_name(status.st_uid)}; this process runs as {_user()}",
+            remedy=f"“chown {_user()} {path}*”, or set database.path"
+            if place is path
+            # Others may use the directory, and it may be /.
+            else f"set database.path to a file in a directory that belongs to {_user()}",
+            key="database.path",
+        )
+
+
+def _full(path: Path) -> DatabaseFullError:
+    return DatabaseFullError(
+        f"the database {path} cannot be made or repaired",
+        why="no space is left on its file system, or a quota is used up",
+        remedy=f"free some space on the file system of {path.parent}, or set database.path to "
+        "another one",
+        key="database.path",
+    )
+
+
+def _read_only(path: Path) -> DatabaseUnavailableError:
+    return DatabaseUnavailableError(
+        f"the database {path} cannot be written",
+        why="its file system is mounted read-only",
+        remedy="remount it writable, or set database.path",
+        key="database.path",
+    )
+
+
+def _user() -> str:
+    return _name(os.geteuid())
+
+
+def _name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return f"uid {uid}"
