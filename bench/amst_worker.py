@@ -30,7 +30,7 @@ from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.supervisor import NativeSupervisor
 from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.transfers.byte_streams import DEFAULT_WINDOW
-from novacron.dwcp.link import Link, Moving, Source, Target
+from novacron.dwcp.link import Link, Source, Target, Transmission
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 
 _CONTEXT = bytes(32)
@@ -116,7 +116,7 @@ class Worker:
         self._nursery = nursery
         self._ready = trio.Event()
         self._link: Link | None = None
-        self._moving: Moving | None = None
+        self._moving: Transmission | None = None
         self._supervisor: NativeSupervisor | None = None
 
     async def open(self, **request: Any) -> Answer:
@@ -365,7 +365,7 @@ class Worker:
         return {"same": await trio.to_thread.run_sync(self._content.same_as, path)}
 
 
-async def _note(moving: Moving, interval: float, moments: list[tuple[float, int]]) -> None:
+async def _note(moving: Transmission, interval: float, moments: list[tuple[float, int]]) -> None:
     while True:
         moments.append((time.monotonic(), moving.progress().done_bytes))
         await trio.sleep(interval)

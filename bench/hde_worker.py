@@ -21,7 +21,7 @@ from novacron.dwcp.amst.links.listener import open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.registry import SAME_HOST_BPS
 from novacron.dwcp.hde.choice import default
-from novacron.dwcp.link import Base, Coding, Moving, Source, Target
+from novacron.dwcp.link import Base, Coding, Source, Target, Transmission
 
 _NUMBER = 1
 _BASE = 1
@@ -39,7 +39,7 @@ class Worker:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._link: NativeLink | None = None
-        self._moving: Moving | None = None
+        self._moving: Transmission | None = None
         self._files: list[int] = []
 
     async def open(self, role: str, host: str, threads: int, same_host: bool) -> Answer:

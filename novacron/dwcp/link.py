@@ -75,7 +75,7 @@ class Source(Record):
     """Where an object's bytes are read: a descriptor or memory, exactly one of them.
 
     The descriptor stays the caller's and is read with ``pread``; it and the memory must stay until
-    :meth:`Moving.aclose` returned.
+    :meth:`Transmission.aclose` returned.
     """
 
     size: int
@@ -202,7 +202,7 @@ class LinkStatistics(Record):
     streams: Sequence[StreamStatistics]
 
 
-class Moving(Protocol):
+class Transmission(Protocol):
     """An object or a byte stream on its way, seen from one end. Close it with :meth:`aclose`."""
 
     async def wait(self) -> None:
@@ -297,7 +297,7 @@ class Link(Protocol):
         priority: int = 1,
         limit_bps: int = 0,
         have: Have | None = None,
-    ) -> Moving:
+    ) -> Transmission:
         """Start to send.
 
         Raises:
@@ -313,16 +313,16 @@ class Link(Protocol):
         *,
         chunk_bytes: int,
         have: Have | None = None,
-    ) -> Moving: ...
+    ) -> Transmission: ...
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
-    ) -> Moving:
+    ) -> Transmission:
         """Send what can be read from *fd*, a stream socket or pipe, up to its end. The descriptor
         is duplicated and made non-blocking; the caller may close its own at once."""
         ...
 
-    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> Moving:
+    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> Transmission:
         """Write what comes to *fd*, in order. A socket is shut down for writing after the last
         byte. *window_bytes* is the sender's as well."""
         ...

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from novacron.dwcp.errors import LinkLostError
-from novacron.dwcp.link import Moving, Source, Target
+from novacron.dwcp.link import Source, Target, Transmission
 from novacron.errors import DwcpError
 from tests.contracts import (
     check_link_coding,
@@ -44,7 +44,7 @@ class Everything:
         size = 64 * CHUNK
         pair.near.limit(SLOW)
         self.pipes = Pipes(pair, 3)
-        self.moving: list[Moving] = [
+        self.moving: list[Transmission] = [
             pair.far.receive_object(1, 0, Target(size, memory=bytearray(size)), chunk_bytes=CHUNK),
             pair.near.send_object(1, 0, Source(size, memory=content(size)), chunk_bytes=CHUNK),
             *self.pipes.moving,

@@ -7,7 +7,7 @@ import os
 import random
 from pathlib import Path
 
-from novacron.dwcp.link import Base, Coding, Moving, Source, Target
+from novacron.dwcp.link import Base, Coding, Source, Target, Transmission
 from tests.contracts.link_pair import CHUNK, Case, Pair, content, finish, leaves_of, opened
 
 WORDS = [random.Random(number).randbytes(6) for number in range(400)]
@@ -46,7 +46,9 @@ def touched(data: bytes, every: int = 4096, seed: int = 3) -> bytes:
     return bytes(changed)
 
 
-async def start(pair: Pair, source: Source, target: Target, number: int) -> tuple[Moving, Moving]:
+async def start(
+    pair: Pair, source: Source, target: Target, number: int
+) -> tuple[Transmission, Transmission]:
     far = pair.far.receive_object(number, 0, target, chunk_bytes=CHUNK)
     near = pair.near.send_object(number, 0, source, chunk_bytes=CHUNK)
     return near, far

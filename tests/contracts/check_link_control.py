@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from novacron.dwcp.errors import ObjectRefusedError, SourceReadError, TargetWriteError
-from novacron.dwcp.link import Moving, Source, Target
+from novacron.dwcp.link import Source, Target, Transmission
 from novacron.errors import DwcpError
 from tests.contracts.link_pair import (
     CHUNK,
@@ -32,8 +32,8 @@ class Crowd:
 
     def __init__(self, pair: Pair, size: int, priorities: tuple[int, int]) -> None:
         pair.near.limit(4 * SLOW)
-        self.near: list[Moving] = []
-        self.far: list[Moving] = []
+        self.near: list[Transmission] = []
+        self.far: list[Transmission] = []
         for number, priority in enumerate(priorities, 1):
             data = content(size, number)
             self.far.append(
@@ -95,7 +95,7 @@ def most(rate: int, since: float) -> int:
 
 async def each_object_keeps_its_limit(pair: Pair, directory: Path) -> None:
     size = 64 * CHUNK
-    moving: list[Moving] = []
+    moving: list[Transmission] = []
     begun = trio.current_time()
     for number, rate in ((1, SLOW), (2, 6 * SLOW)):
         target = Target(size, memory=bytearray(size))

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from novacron.dwcp.errors import ObjectRefusedError
-from novacron.dwcp.link import Have, Moving, Source, Target
+from novacron.dwcp.link import Have, Source, Target, Transmission
 from tests.contracts.link_pair import (
     CHUNK,
     MAX_CHUNK,
@@ -77,7 +77,7 @@ async def chunks_may_be_as_large_as_the_link_says(pair: Pair, directory: Path) -
 
 
 async def many_objects_move_at_once_in_both_directions(pair: Pair, directory: Path) -> None:
-    moving: list[Moving] = []
+    moving: list[Transmission] = []
     pairs: list[tuple[bytes, bytearray]] = []
     for number in range(1, 13):
         data = content(number * CHUNK // 2 + number, number)

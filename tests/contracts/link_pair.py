@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from novacron.dwcp.link import Link, Moving, Source, Target
+from novacron.dwcp.link import Link, Source, Target, Transmission
 
 
 @dataclass
@@ -57,7 +57,7 @@ def leaves_of(data: bytes, chunk: int = CHUNK) -> array[int]:
     return array("I", [zlib.crc32(data[at : at + chunk]) for at in range(0, len(data), chunk)])
 
 
-async def finish(*moving: Moving) -> None:
+async def finish(*moving: Transmission) -> None:
     """Wait for all, then close them."""
     try:
         async with trio.open_nursery() as nursery:
@@ -80,7 +80,7 @@ async def until(condition: Callable[[], Any]) -> None:
         await trio.sleep(0.005)
 
 
-async def settled(moving: Moving) -> int:
+async def settled(moving: Transmission) -> int:
     """The done bytes, once they stay the same for a while."""
     before = -1
     while before != (before := moving.progress().done_bytes):

@@ -13,7 +13,7 @@ from novacron.dwcp.rates import Meter
 
 if TYPE_CHECKING:
     from novacron.dwcp.amst.transfers.outgoing import Outgoing
-    from novacron.dwcp.link import Moving
+    from novacron.dwcp.link import Transmission
 
 MOVE_WEIGHT: Final = 64
 """Without limits a move comes before all files; with them it stays nearly so."""
@@ -108,13 +108,13 @@ class MoveFlow(Flow):
         floor_bps: int = 0,
     ) -> None:
         self._size_bytes = size_bytes
-        self._streams: dict[Moving, int] = {}
+        self._streams: dict[Transmission, int] = {}
         """And what each had sent when it was last held."""
         self._closing = False
         self._began = 0.0
         super().__init__(peer, name, deadline_at, floor_bps)
 
-    def add(self, stream: Moving) -> None:
+    def add(self, stream: Transmission) -> None:
         self._began = self._began or time.monotonic()
         self._streams[stream] = 0
         stream.limit(self.held_bps)

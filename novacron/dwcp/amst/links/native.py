@@ -19,7 +19,7 @@ from novacron._native.hde import CODECS
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links.native_objects import (
     Failure,
-    NativeMoving,
+    NativeTransmission,
     source_fields,
     storage_fields,
 )
@@ -236,7 +236,7 @@ class NativeLink:
         self._events = engine._events
         self._tag: int = options.tag
         self._pointer = pointer
-        self._objects: set[NativeMoving] = set()
+        self._objects: set[NativeTransmission] = set()
         self._over = trio.Event()
         self._gone = trio.Event()
         self._closing = False
@@ -338,7 +338,7 @@ class NativeLink:
         priority: int = 1,
         limit_bps: int = 0,
         have: Have | None = None,
-    ) -> NativeMoving:
+    ) -> NativeTransmission:
         fields = source_fields(source, have)
         fields.update(number=number, generation=generation, chunk=chunk_bytes)
         fields.update(priority=priority, limit_bps=limit_bps)
@@ -352,19 +352,19 @@ class NativeLink:
         *,
         chunk_bytes: int,
         have: Have | None = None,
-    ) -> NativeMoving:
+    ) -> NativeTransmission:
         fields = storage_fields(target, have)
         fields.update(number=number, generation=generation, chunk=chunk_bytes)
         return self._start_object(self._c.lib.nc_amst_receive, fields, sending=False)
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
-    ) -> NativeMoving:
+    ) -> NativeTransmission:
         tag = next(self._events.tags)
         arguments = tag, number, fd, chunk_bytes, priority, window_bytes
         return self._start(tag, self._c.lib.nc_amst_pipe_send, arguments, sending=True)
 
-    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> NativeMoving:
+    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> NativeTransmission:
         tag = next(self._events.tags)
         arguments = tag, number, fd, window_bytes
         return self._start(tag, self._c.lib.nc_amst_pipe_receive, arguments, sending=False)
@@ -447,7 +447,7 @@ class NativeLink:
 
     def _start_object(
         self, function: Pointer, fields: dict[str, Any], *, sending: bool
-    ) -> NativeMoving:
+    ) -> NativeTransmission:
         tag = fields["tag"] = next(self._events.tags)
         struct = self._c.ffi.new(f"struct nc_amst_{'source' if sending else 'target'} *", fields)
         chunks = chunk_count(fields["size"], fields["chunk"])
@@ -463,7 +463,7 @@ class NativeLink:
         sending: bool,
         chunks: int = 0,
         pinned: object = None,
-    ) -> NativeMoving:
+    ) -> NativeTransmission:
         if self._reason is not None:
             raise self._lost()
         what = "the object cannot be moved" if pinned else "the byte stream cannot be opened"
@@ -473,7 +473,9 @@ class NativeLink:
             )
         except NativeError as exc:
             raise LinkLostError(what, why=exc.why) from exc
-        moving = NativeMoving(self, tag, pointer, sending=sending, chunks=chunks, pinned=pinned)
+        moving = NativeTransmission(
+            self, tag, pointer, sending=sending, chunks=chunks, pinned=pinned
+        )
         self._events.handlers[tag] = moving._handle
         self._objects.add(moving)
         return moving

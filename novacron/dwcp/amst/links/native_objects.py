@@ -63,8 +63,8 @@ class Failure(Record):
         return known.get(self.code, self.code.lower().replace("_", " "))
 
 
-class NativeMoving:
-    """A :class:`~novacron.dwcp.link.Moving`; made by a :class:`NativeLink`.
+class NativeTransmission:
+    """A :class:`~novacron.dwcp.link.Transmission`; made by a :class:`NativeLink`.
 
     Args:
       pinned: Buffers that the engine's threads use until the object has ended.

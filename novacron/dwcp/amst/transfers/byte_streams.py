@@ -27,7 +27,7 @@ from novacron.dwcp.errors import (
     TransferLimitError,
     TransferRefusedError,
 )
-from novacron.dwcp.link import Link, Moving
+from novacron.dwcp.link import Link, Transmission
 from novacron.errors import DwcpError, NovaCronError
 
 logger = logging.getLogger("novacron.dwcp.streams")
@@ -56,7 +56,7 @@ class ByteStream(trio.abc.HalfCloseableStream):
     def __init__(self, end: socket.socket, peer: str, service: str) -> None:
         self.peer = peer
         self.service = service
-        self.sending: Moving | None = None
+        self.sending: Transmission | None = None
         """The object on the link that carries this end's bytes."""
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
         self._failure: DwcpError | None = None
@@ -193,11 +193,13 @@ class ByteStreams:
             with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
                 await stream.aclose()
 
-    async def _run(self, stream: ByteStream, sending: Moving, receiving: Moving) -> None:
+    async def _run(
+        self, stream: ByteStream, sending: Transmission, receiving: Transmission
+    ) -> None:
         """Until both directions ended. One that fails ends the other: half a stream is of no use
         to a program that does not know which half."""
 
-        async def wait(moving: Moving, settle: bool) -> None:
+        async def wait(moving: Transmission, settle: bool) -> None:
             try:
                 await moving.wait()
             except DwcpError as exc:
@@ -216,7 +218,7 @@ class ByteStreams:
             await _close(sending, receiving)
 
 
-async def _close(*objects: Moving) -> None:
+async def _close(*objects: Transmission) -> None:
     with trio.CancelScope(shield=True):
         for moving in objects:
             await moving.aclose()

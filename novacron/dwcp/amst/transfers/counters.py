@@ -7,7 +7,7 @@ from typing import Any, Final
 import trio
 
 from novacron.dwcp.hde.report import CodingReport
-from novacron.dwcp.link import Link, Moving, Progress
+from novacron.dwcp.link import Link, Progress, Transmission
 from novacron.dwcp.rates import Meter, eta_seconds
 from novacron.observe import Counter
 from novacron.record import Record
@@ -53,7 +53,7 @@ class Counters:
         self.deduplicated = stored.bytes_deduplicated
         self.files_done = self._done = 0
         """In this attempt."""
-        self.active: dict[Moving, int] = {}
+        self.active: dict[Transmission, int] = {}
         """The objects on the link, with their sizes."""
         self._direction = direction
         self._stored = stored
@@ -146,7 +146,7 @@ class Counters:
             self._direction, by=max(0, self.deduplicated - self._stored.bytes_deduplicated)
         )
 
-    def absorb(self, moving: Moving) -> None:
+    def absorb(self, moving: Transmission) -> None:
         """An object has stopped. Its bytes stay counted as moved; :meth:`count_file` makes them done."""
         self._highest = self.arrived()
         if self.active.pop(moving, None) is None:

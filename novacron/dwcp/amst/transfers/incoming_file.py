@@ -26,7 +26,7 @@ from novacron.dwcp.errors import (
     NoSpaceError,
     contained,
 )
-from novacron.dwcp.link import Base, Have, Link, Moving, Target
+from novacron.dwcp.link import Base, Have, Link, Target, Transmission
 from novacron.dwcp.tree import compute_root
 from novacron.errors import NovaCronError
 
@@ -62,7 +62,7 @@ class IncomingFile:
         self.chunks = self.subject.chunks
         self.journal: Journal | None = None
         self.copier: BlockCopier | None = None
-        self.moving: Moving | None = None
+        self.moving: Transmission | None = None
         self.deduplicated = 0
         """Bytes of whole chunks that were found in other files."""
         self.located = ""
@@ -189,7 +189,7 @@ class IncomingFile:
         transfer.counters.active[self.moving] = entry.size
         transfer.context.start(self._watch, self.moving)
 
-    async def _watch(self, moving: Moving) -> None:
+    async def _watch(self, moving: Transmission) -> None:
         try:
             with self._watching:
                 async with trio.open_nursery() as nursery:
@@ -204,7 +204,7 @@ class IncomingFile:
         finally:
             self._settled.set()
 
-    async def _keep_journal(self, moving: Moving) -> None:
+    async def _keep_journal(self, moving: Transmission) -> None:
         recorded_at = trio.current_time()
         recorded = moving.progress()
         while True:
@@ -219,7 +219,7 @@ class IncomingFile:
                 # Timed from the end of the sync, or a slow disk would do nothing but sync.
                 recorded_at, recorded = trio.current_time(), progress
 
-    async def _checkpoint(self, moving: Moving) -> bool:
+    async def _checkpoint(self, moving: Transmission) -> bool:
         """Journal what has arrived; returns whether that worked."""
         known, bits = self.bits, moving.bitmap()
         if len(bits) != len(known):
@@ -241,7 +241,7 @@ class IncomingFile:
             return False
         return True
 
-    async def _keep_reserve(self, moving: Moving) -> None:
+    async def _keep_reserve(self, moving: Transmission) -> None:
         """Give the object up before it takes the space that the node needs. A check at the start is
         not enough: a sparse file's need is unknown, and other programs write as well."""
         done = 0

@@ -88,7 +88,7 @@ class Journal(Descriptor):
         Args:
           bits: A bitmap of the whole object.
           leaves: Asked for runs, (first, count); as
-            :meth:`novacron.dwcp.link.Moving.leaves`.
+            :meth:`novacron.dwcp.link.Transmission.leaves`.
 
         Raises:
           OSError: the disk is full or broken. What was on record still is. After a failed sync no

@@ -31,8 +31,8 @@ SMALL_CREDIT: Final = 64
 """What a frame without content takes of the window."""
 
 
-class V1Moving:
-    """A :class:`~novacron.dwcp.link.Moving`."""
+class V1Transmission:
+    """A :class:`~novacron.dwcp.link.Transmission`."""
 
     def __init__(self, link: V1Link, key: Key, chunks: int, priority: int, limit_bps: int) -> None:
         self.key = key

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 import trio
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.v1.base import Key, V1Moving
+from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.v1.objects import ReceivingObject
 from novacron.dwcp.amst.links.v1.outbound import SEED, ByteStream, Outbound
 from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe
@@ -51,7 +51,7 @@ class Inbound:
         self._held_bytes = 0
         """Of chunks that are not written yet."""
 
-    def drop(self, moving: V1Moving) -> None:
+    def drop(self, moving: V1Transmission) -> None:
         if self.moving.get(moving.key) is moving:
             del self.moving[moving.key]
 
@@ -171,7 +171,7 @@ class Inbound:
         moving.arrive(frame.offset, content)
         self._answer(AckKind.SEGMENT, frame, len(content))
 
-    def _misfit(self, moving: V1Moving, frame: Frame) -> None:
+    def _misfit(self, moving: V1Transmission, frame: Frame) -> None:
         why = "a piece of another place or size than the object has"
         moving.finish(FrameError("the other node sent what does not fit", why=why))
         self._refuse(frame, ErrorNumber.PROTOCOL)

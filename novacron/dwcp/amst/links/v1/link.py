@@ -20,7 +20,7 @@ from typing import ClassVar, Final, TypeVar
 
 import trio
 
-from novacron.dwcp.amst.links.v1.base import Key, V1Moving
+from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.v1.inbound import Inbound
 from novacron.dwcp.amst.links.v1.objects import BLOCK_BYTES, ReceivingObject, SendingObject
 from novacron.dwcp.amst.links.v1.outbound import ByteStream, Outbound
@@ -208,12 +208,12 @@ class V1Link:
         """Run a read or write of an object, which may wait for a disk."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
-    def drop(self, moving: V1Moving) -> None:
+    def drop(self, moving: V1Transmission) -> None:
         """Forget an object or byte stream that was aborted."""
         self.outbound.drop(moving)
         self.inbound.drop(moving)
 
-    def _all(self) -> list[V1Moving]:
+    def _all(self) -> list[V1Transmission]:
         return [*self.outbound.moving.values(), *self.inbound.moving.values()]
 
     # Running -------------------------------------------------------------------------------

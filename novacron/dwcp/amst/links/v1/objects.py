@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.links.v1.base import Key, V1Moving
+from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.wire import CHECKSUM_BYTES, HEADER_BYTES, check_content
 from novacron.dwcp.chunks import read_exactly
 from novacron.dwcp.errors import SOURCE_SHRANK, unreadable, unwritable
@@ -40,7 +40,7 @@ class Piece(Record):
     """Room for the header, the content and its checksum; empty for zeros."""
 
 
-class V1Object(V1Moving):
+class V1Object(V1Transmission):
     def __init__(
         self,
         link: V1Link,

@@ -9,7 +9,7 @@ from typing import Final, Protocol, TypeAlias
 import trio
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.v1.base import SMALL_CREDIT, Key, V1Moving
+from novacron.dwcp.amst.links.v1.base import SMALL_CREDIT, Key, V1Transmission
 from novacron.dwcp.amst.links.v1.objects import Piece, SendingObject
 from novacron.dwcp.amst.links.v1.pipes import SendingPipe
 from novacron.dwcp.amst.links.wire import Ack, AckKind, ErrorNumber, Frame, FrameType
@@ -94,7 +94,7 @@ class Outbound:
         self._queue.append(moving)
         self.sort()
 
-    def drop(self, moving: V1Moving) -> None:
+    def drop(self, moving: V1Transmission) -> None:
         """What is under way of it stays in the window until it is acknowledged: the other end holds
         it all the same."""
         for mine in [mine for mine in self._queue if mine is moving]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.dwcp.amst.links.v1.base import V1Moving
+from novacron.dwcp.amst.links.v1.base import V1Transmission
 from novacron.dwcp.amst.links.wire import ErrorNumber, FrameError
 from novacron.dwcp.errors import unreadable, unwritable
 from novacron.errors import DwcpError
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from novacron.dwcp.amst.links.v1.link import V1Link
 
 
-class V1Pipe(V1Moving):
+class V1Pipe(V1Transmission):
     """One task moves bytes between the descriptor and what the link takes or gives."""
 
     def __init__(
