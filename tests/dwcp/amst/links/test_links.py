@@ -397,8 +397,9 @@ async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
+        # From now on the session reports another boot of the peer.
         session = await a.links.session_with(b.id)
-        object.__setattr__(session.peer, "boot_id", "a later one")
+        monkeypatch.setattr(type(session.peer), "boot_id", "a later one")
         reason = await link.wait_ended()
         assert "started again" in reason.why
         await until(lambda: not len(a.links))
