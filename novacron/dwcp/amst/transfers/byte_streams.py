@@ -199,9 +199,9 @@ class ByteStreams:
         """Until both directions ended. One that fails ends the other: half a stream is of no use
         to a program that does not know which half."""
 
-        async def wait(moving: Transmission, settle: bool) -> None:
+        async def wait(transmission: Transmission, settle: bool) -> None:
             try:
-                await moving.wait()
+                await transmission.wait()
             except DwcpError as exc:
                 stream._settle(exc)
                 nursery.cancel_scope.cancel()
@@ -220,5 +220,5 @@ class ByteStreams:
 
 async def _close(*objects: Transmission) -> None:
     with trio.CancelScope(shield=True):
-        for moving in objects:
-            await moving.aclose()
+        for transmission in objects:
+            await transmission.aclose()

@@ -69,8 +69,8 @@ class Counters:
 
     def progress(self) -> Progress:
         done, moved, zero, resent = self._done, self._moved, self._zero, self._resent
-        for moving in self.active:
-            found = moving.progress()
+        for transmission in self.active:
+            found = transmission.progress()
             done += found.done_bytes
             moved += found.moved_bytes
             zero += found.zero_bytes
@@ -87,8 +87,8 @@ class Counters:
 
     def coding(self) -> CodingReport:
         found = self._coded
-        for moving in self.active:
-            found = found.plus(moving.coding())
+        for transmission in self.active:
+            found = found.plus(transmission.coding())
         return found
 
     def totals(self) -> Totals:
@@ -146,16 +146,16 @@ class Counters:
             self._direction, by=max(0, self.deduplicated - self._stored.bytes_deduplicated)
         )
 
-    def absorb(self, moving: Transmission) -> None:
+    def absorb(self, transmission: Transmission) -> None:
         """An object has stopped. Its bytes stay counted as moved; :meth:`count_file` makes them done."""
         self._highest = self.arrived()
-        if self.active.pop(moving, None) is None:
+        if self.active.pop(transmission, None) is None:
             return
-        found = moving.progress()
+        found = transmission.progress()
         self._moved += found.moved_bytes
         self._zero += found.zero_bytes
         self._resent += found.resent_bytes
-        self._coded = self._coded.plus(moving.coding())
+        self._coded = self._coded.plus(transmission.coding())
 
     def count_parts(self, size: int) -> None:
         """The receiver had *size* bytes inside chunks that the link counts as moved whole."""

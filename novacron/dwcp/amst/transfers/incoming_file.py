@@ -62,7 +62,7 @@ class IncomingFile:
         self.chunks = self.subject.chunks
         self.journal: Journal | None = None
         self.copier: BlockCopier | None = None
-        self.moving: Transmission | None = None
+        self.transmission: Transmission | None = None
         self.deduplicated = 0
         """Bytes of whole chunks that were found in other files."""
         self.located = ""
@@ -91,7 +91,9 @@ class IncomingFile:
         """The disk space that the file will still take; 0 for a sparse one, where nobody knows."""
         if self.entry.sparse:
             return 0
-        return self.entry.size - (self.moving.progress().done_bytes if self.moving else 0)
+        return self.entry.size - (
+            self.transmission.progress().done_bytes if self.transmission else 0
+        )
 
     # What the node has already ---------------------------------------------------------------
 
@@ -152,7 +154,7 @@ class IncomingFile:
 
     async def take_blocks(self, message: Blocks) -> BlocksHeld:
         """Raises MessageError, TargetWriteError, NoSpaceError, LinkLostError."""
-        if self.copier is None or self.moving is not None:
+        if self.copier is None or self.transmission is not None:
             raise MessageError("a peer offered blocks that nobody asked for")
         held = await self.copier.take(message)
         await self._check_reserve()
@@ -179,54 +181,54 @@ class IncomingFile:
             transfer.counters.deduplicated += self.deduplicated
             if self.copier.parts_bytes:  # the sender sends a delta for chunks that are here in part
                 base = Base(entry.number, fd=self.part.descriptor)
-        self.moving = link.receive_object(
+        self.transmission = link.receive_object(
             entry.number,
             entry.generation,
             Target(entry.size, self.part.descriptor, sparse=True, base=base),
             chunk_bytes=entry.chunk_bytes,
             have=Have(self.bits, self.journal.leaves[:]) if self.journal and self.held else None,
         )
-        transfer.counters.active[self.moving] = entry.size
-        transfer.context.start(self._watch, self.moving)
+        transfer.counters.active[self.transmission] = entry.size
+        transfer.context.start(self._watch, self.transmission)
 
-    async def _watch(self, moving: Transmission) -> None:
+    async def _watch(self, transmission: Transmission) -> None:
         try:
             with self._watching:
                 async with trio.open_nursery() as nursery:
                     if self.chunks > 1:
-                        nursery.start_soon(self._keep_journal, moving)
-                        nursery.start_soon(self._keep_reserve, moving)
+                        nursery.start_soon(self._keep_journal, transmission)
+                        nursery.start_soon(self._keep_reserve, transmission)
                     try:
-                        await moving.wait()
+                        await transmission.wait()
                     except Exception as exc:
                         self._failure = self._failure or contained(exc, f"receiving {self.path!r}")
                     nursery.cancel_scope.cancel()
         finally:
             self._settled.set()
 
-    async def _keep_journal(self, moving: Transmission) -> None:
+    async def _keep_journal(self, transmission: Transmission) -> None:
         recorded_at = trio.current_time()
-        recorded = moving.progress()
+        recorded = transmission.progress()
         while True:
             await trio.sleep(_LOOK_SECONDS)
-            now, progress = trio.current_time(), moving.progress()
+            now, progress = trio.current_time(), transmission.progress()
             if progress.done_chunks == recorded.done_chunks:
                 continue
             due = now - recorded_at >= CHECKPOINT_SECONDS
             if due or progress.done_bytes - recorded.done_bytes >= CHECKPOINT_BYTES:
-                if not await self._checkpoint(moving):
+                if not await self._checkpoint(transmission):
                     return
                 # Timed from the end of the sync, or a slow disk would do nothing but sync.
                 recorded_at, recorded = trio.current_time(), progress
 
-    async def _checkpoint(self, moving: Transmission) -> bool:
+    async def _checkpoint(self, transmission: Transmission) -> bool:
         """Journal what has arrived; returns whether that worked."""
-        known, bits = self.bits, moving.bitmap()
+        known, bits = self.bits, transmission.bitmap()
         if len(bits) != len(known):
             return False  # the link was closed, and its objects with it
         new = list(runs.runs_of(runs.difference(bits, known), self.chunks))
         # Fetched here and not in the thread, since the object may be closed meanwhile.
-        pieces = [moving.leaves(first, count) for first, count in new]
+        pieces = [transmission.leaves(first, count) for first, count in new]
 
         def leaves(first: int, count: int) -> array[int]:
             which = bisect_right(new, first, key=lambda run: run[0]) - 1
@@ -241,18 +243,20 @@ class IncomingFile:
             return False
         return True
 
-    async def _keep_reserve(self, moving: Transmission) -> None:
+    async def _keep_reserve(self, transmission: Transmission) -> None:
         """Give the object up before it takes the space that the node needs. A check at the start is
         not enough: a sparse file's need is unknown, and other programs write as well."""
         done = 0
         try:
             while True:
                 await trio.sleep(_LOOK_SECONDS)
-                if done != (done := moving.progress().done_bytes):
+                if done != (done := transmission.progress().done_bytes):
                     await self._check_reserve()
         except NoSpaceError as exc:
             self._failure = self._failure or exc
-            await moving.aclose()  # the link refuses the sender's chunks, and the sender asks why
+            await (
+                transmission.aclose()
+            )  # the link refuses the sender's chunks, and the sender asks why
 
     async def _check_reserve(self) -> None:
         free, kept = await trio.to_thread.run_sync(self._room)
@@ -288,7 +292,7 @@ class IncomingFile:
             lost = LinkLostError(f"{self.path} did not arrive", why="it was interrupted")
             self._failure = self._failure or lost
             self._watching.cancel()
-            if self.moving is None:
+            if self.transmission is None:
                 self._settled.set()
 
     async def stop(self, *, record: bool) -> None:
@@ -296,12 +300,12 @@ class IncomingFile:
         with trio.CancelScope(shield=True):
             if self.copier is not None:
                 await self.copier.stop()
-            if (moving := self.moving) is not None:
+            if (transmission := self.transmission) is not None:
                 self._watching.cancel()
                 await self._settled.wait()
-                if record and self.chunks > 1 and self.held < moving.progress().done_chunks:
-                    await self._checkpoint(moving)
-                await moving.aclose()
+                if record and self.chunks > 1 and self.held < transmission.progress().done_chunks:
+                    await self._checkpoint(transmission)
+                await transmission.aclose()
             if record:
                 await trio.to_thread.run_sync(self._give_back)
 
@@ -317,7 +321,9 @@ class IncomingFile:
             )
         if self._failure is not None:
             raise self._failure
-        leaves = array("I") if self.moving is None else self.moving.leaves(0, self.chunks)
+        leaves = (
+            array("I") if self.transmission is None else self.transmission.leaves(0, self.chunks)
+        )
         if await compute_root(self.entry.size, self.entry.chunk_bytes, leaves) != root:
             raise IntegrityError(
                 f"{self.part.path} is not what was sent",

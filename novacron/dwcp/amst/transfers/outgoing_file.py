@@ -73,15 +73,15 @@ class Throttle:
 
     def share(self) -> None:
         """Divide the limit among the objects."""
-        large = [moving for moving, size in self._active.items() if size > SMALL_BYTES]
+        large = [transmission for transmission, size in self._active.items() if size > SMALL_BYTES]
         part = shares(self.allowed_bps, len(large), len(large) < len(self._active))
-        for moving in large:
-            moving.limit(part)
+        for transmission in large:
+            transmission.limit(part)
         self._bucket.change(float(part), trio.current_time())
 
     def pause(self, paused: bool) -> None:
-        for moving in self._active:
-            moving.pause(paused)
+        for transmission in self._active:
+            transmission.pause(paused)
         self._resumed.unpark_all()
 
     async def wait_unpaused(self) -> None:
@@ -137,7 +137,7 @@ class OutgoingFile:
             coding=chosen(transfer.options.codec, transfer.context.coding),
             base=Base(number, held=self._parts) if self._parts else None,
         )
-        moving = self._terms.link.send_object(
+        transmission = self._terms.link.send_object(
             number,
             self._terms.generation,
             source,
@@ -145,19 +145,19 @@ class OutgoingFile:
             priority=transfer.options.traffic,
             have=self._have,
         )
-        transfer.counters.active[moving] = entry.size
+        transfer.counters.active[transmission] = entry.size
         try:
             if throttle.allowed_bps:
                 throttle.share()
-            await moving.wait()
+            await transmission.wait()
             transfer.counters.count_parts(sum(size for _, size in self._parts))
-            return moving.leaves(0, self._chunks)
+            return transmission.leaves(0, self._chunks)
         except SourceReadError:
             self._file.check_unchanged()  # if it was truncated, that is the better reason
             raise
         finally:
-            await moving.aclose()
-            transfer.counters.absorb(moving)
+            await transmission.aclose()
+            transfer.counters.absorb(transmission)
             if throttle.allowed_bps:
                 throttle.share()
 

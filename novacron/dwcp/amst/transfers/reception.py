@@ -136,8 +136,8 @@ class Reception:
         if self._files.get(file.entry.entry) is file:
             del self._files[file.entry.entry]
             self._context.open_files.give(1)
-        if file.moving is not None:
-            self._counters.absorb(file.moving)
+        if file.transmission is not None:
+            self._counters.absorb(file.transmission)
 
     async def _accept_entries(self, message: Entries) -> EntriesTaken:
         entries, counters = message.entries, self._counters
@@ -193,7 +193,7 @@ class Reception:
         return EntryState(entry.entry, "blocks" if file.copier else "wanted", file.held, None)
 
     async def _start(self, file: IncomingFile, message: Start) -> None:
-        if file.moving is not None:
+        if file.transmission is not None:
             raise MessageError("a peer started an object twice")
         if file.copier is not None:
             await file.copier.stop()
