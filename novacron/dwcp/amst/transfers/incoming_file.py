@@ -254,9 +254,8 @@ class IncomingFile:
                     await self._check_reserve()
         except NoSpaceError as exc:
             self._failure = self._failure or exc
-            await (
-                transmission.aclose()
-            )  # the link refuses the sender's chunks, and the sender asks why
+            # The link refuses the sender's chunks, and the sender asks why.
+            await transmission.aclose()
 
     async def _check_reserve(self) -> None:
         free, kept = await trio.to_thread.run_sync(self._room)
