@@ -22,7 +22,7 @@ KEY = "cache.redis"
 """Where the configuration keys are."""
 
 RIGHTS: Final = (
-    "+get +set +pttl +unlink +scan +evalsha +script|load +publish +info +select +client|setname"
+    "+get +set +pttl +unlink +evalsha +script|load +publish +info +select +client|setname"
 )
 """The ACL rights of the node's user, on the keys and channels of the prefix."""
 

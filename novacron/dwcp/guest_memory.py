@@ -1,7 +1,8 @@
 """The memory of a running guest over a byte stream: fewer bytes than QEMU's own stream has, since pages
 that are sent again travel as differences and land in the waiting guest's memory.
 
-QEMU is given one end of a pair of sockets, and says and hears there what it would on the wire.
+QEMU is given one end of a pair of sockets, and says and hears there what it would on the wire. The pages
+are encoded in ``native/src/nc_pages_coder.c``; the stream encrypts them in ``nc_amst_encryption.c``.
 """
 
 from __future__ import annotations

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.api.errors import NotSharedError
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 from novacron.errors import UnavailableError
 
@@ -19,6 +18,9 @@ if TYPE_CHECKING:
 
 
 class Tokens(Group):
+    forgiving = True
+
+    @operation("token.list", "GET /tokens", action="token.read", answer="TokenList")
     async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Every token of this node and of its cluster, the ones revoked lately included; never a
         secret. While the database is away, those of this node, and why there are no others."""
@@ -33,6 +35,7 @@ class Tokens(Group):
                 answer["tokens"] += [token | {"scope": "cluster"} for token in shared]
         return answer
 
+    @operation("token.create", "POST /tokens", answer="CreatedToken", creates=True)
     async def create(self, caller: Caller, request: requests.TokenRequest) -> JsonObject:
         """Make a token. Its secret is in this answer and nowhere else."""
         shared = self._services.cluster_tokens
@@ -59,6 +62,7 @@ class Tokens(Group):
             "scope": scope,
         }
 
+    @operation("token.revoke", "DELETE /tokens/{id}", answer="RevokedToken")
     async def revoke(self, caller: Caller, request: requests.OfToken) -> JsonObject:
         """Make a token invalid: on this node from the next call on, on the others of its cluster
         within security.cluster_token_seconds at the latest."""
@@ -69,6 +73,7 @@ class Tokens(Group):
             await trio.to_thread.run_sync(self._services.security.tokens.revoke_blocking, id)
         return {"id": id, "state": "revoked", "scope": "cluster" if shared else "node"}
 
+    @operation("token.rotate", "POST /tokens/{id}/rotate", answer="RotatedToken")
     async def rotate(self, caller: Caller, request: requests.RotationRequest) -> JsonObject:
         """Give a token, of this node or of its cluster, a new secret, which is in this answer and
         nowhere else. The old one is accepted until the grace is over, so that nobody is refused
@@ -80,41 +85,6 @@ class Tokens(Group):
             rotate = self._services.security.tokens.rotate_blocking
             created = await trio.to_thread.run_sync(rotate, id, request.grace, request.ttl)
         return {"id": id, "secret": created.secret, "grace": request.grace}
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, forgiving=True)
-        every, one = "/tokens", "/tokens/{id}"
-        return (
-            row("token.list", "token.read", "GET", every, self.all, answer="TokenList"),
-            row(
-                "token.create",
-                "token.create",
-                "POST",
-                every,
-                self.create,
-                "TokenRequest",
-                "CreatedToken",
-                creates=True,
-            ),
-            row(
-                "token.revoke",
-                "token.revoke",
-                "DELETE",
-                one,
-                self.revoke,
-                "OfToken",
-                "RevokedToken",
-            ),
-            row(
-                "token.rotate",
-                "token.rotate",
-                "POST",
-                one + "/rotate",
-                self.rotate,
-                "RotationRequest",
-                "RotatedToken",
-            ),
-        )
 
     def _cluster_store(self, id: str) -> ClusterTokens | None:
         """The cluster's tokens, unless *id* is one of this node's own or there is no cluster."""

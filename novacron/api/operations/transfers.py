@@ -7,11 +7,10 @@ touch, since only they know the paths of a request and the tenant of a transfer.
 from __future__ import annotations
 
 import time
-from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError, InvalidRequestError, NotHereError
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -24,11 +23,15 @@ if TYPE_CHECKING:
 
 
 class Transfers(Group):
+    forgiving = True
+
+    @operation("dwcp.read", "GET /dwcp", answer="DwcpView")
     async def dwcp(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """What this node moves data with: protocol, encryption and RDMA as wanted and as they are
         and why, and each link with its streams."""
         return dict(self._dwcp.statistics())
 
+    @operation("link.list", "GET /links", action="dwcp.read", answer="LinkList", forgiving=False)
     async def links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
         """The links that this node sends on: the rate now, the band of the next 30 s, what predicts it
         and why, who shares it, and its last samples."""
@@ -43,6 +46,7 @@ class Transfers(Group):
                 link["flows"] = []
         return {"links": sorted(links, key=lambda link: link["name"])}
 
+    @operation("transfer.list", "GET /transfers", action="transfer.read", answer="TransferList")
     async def all(self, caller: Caller, request: requests.ListTransfers) -> JsonObject:
         """Transfers under way and those that ended lately, newest first; of a narrowed caller, its
         own."""
@@ -58,11 +62,13 @@ class Transfers(Group):
             found = [transfer for transfer in found if transfer.ended == ended]
         return {"transfers": [transfer.view() for transfer in found]}
 
+    @operation("transfer.read", "GET /transfers/{id}", answer="Transfer")
     async def view(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """One transfer: how far it is, how fast, how its content was encoded and why, and what went
         wrong."""
         return self._named(caller, request, "transfer.read").view()
 
+    @operation("transfer.start", "POST /transfers", answer="Transfer", creates=True)
     async def start(self, caller: Caller, request: requests.TransferRequest) -> JsonObject:
         """Send files to another node, or have it send some here. Answers once the transfer is on
         record, before it has moved anything; with one that is under way already if it was asked for
@@ -97,64 +103,25 @@ class Transfers(Group):
         caller.target = started.id.hex()
         return started.view()
 
+    @operation("transfer.pause", "POST /transfers/{id}/pause", answer="Transfer")
     async def pause(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """Stop moving data, and keep what is there."""
         return await self._control(caller, request, "pause")
 
+    @operation("transfer.resume", "POST /transfers/{id}/resume", answer="Transfer")
     async def resume(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """Go on with a paused transfer."""
         return await self._control(caller, request, "resume")
 
+    @operation("transfer.cancel", "POST /transfers/{id}/cancel", answer="Transfer")
     async def cancel(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """End a transfer for good. Partial files are removed, complete ones stay."""
         return await self._control(caller, request, "cancel")
 
+    @operation("transfer.limit", "POST /transfers/{id}/limit", answer="Transfer")
     async def limit(self, caller: Caller, request: requests.LimitRequest) -> JsonObject:
         """Set how fast a transfer may be, from now on."""
         return await self._control(caller, request, "limit", request.limit_bps)
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, forgiving=True)
-        every, one = "/transfers", "/transfers/{id}"
-        named = ("OfTransfer", "Transfer")
-        return (
-            row("dwcp.read", "dwcp.read", "GET", "/dwcp", self.dwcp, answer="DwcpView"),
-            Operation(
-                "link.list", "dwcp.read", "GET", "/links", self.links, "ListLinks", "LinkList"
-            ),
-            row(
-                "transfer.list",
-                "transfer.read",
-                "GET",
-                every,
-                self.all,
-                "ListTransfers",
-                "TransferList",
-            ),
-            row("transfer.read", "transfer.read", "GET", one, self.view, *named),
-            row(
-                "transfer.start",
-                "transfer.start",
-                "POST",
-                every,
-                self.start,
-                "TransferRequest",
-                "Transfer",
-                creates=True,
-            ),
-            row("transfer.pause", "transfer.pause", "POST", one + "/pause", self.pause, *named),
-            row("transfer.resume", "transfer.resume", "POST", one + "/resume", self.resume, *named),
-            row("transfer.cancel", "transfer.cancel", "POST", one + "/cancel", self.cancel, *named),
-            row(
-                "transfer.limit",
-                "transfer.limit",
-                "POST",
-                one + "/limit",
-                self.limit,
-                "LimitRequest",
-                "Transfer",
-            ),
-        )
 
     @property
     def _dwcp(self) -> Dwcp:

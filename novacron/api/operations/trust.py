@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -10,7 +9,7 @@ import trio
 from novacron import documents
 from novacron.address import is_wildcard, partition_address
 from novacron.api.errors import ClearTextError, NotHereError
-from novacron.api.operations.operation import Group, Operation
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
@@ -19,6 +18,9 @@ if TYPE_CHECKING:
 
 
 class Trust(Group):
+    forgiving = True
+
+    @operation("node.join", "POST /join", answer="Joined")
     async def join(self, caller: Caller, request: requests.JoinRequest) -> JsonObject:
         """Let a node join: a certificate for its request, in exchange for its join token. Repeating
         the request with the same key has the same answer, until the token expires."""
@@ -46,6 +48,7 @@ class Trust(Group):
             "time": documents.to_text(security.now()),
         }
 
+    @operation("certificate.renew", "POST /certificate/renew", answer="RenewedCertificate")
     async def renew(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Take a new certificate into use now: issued here where the node holds its authority's key,
         else by a peer."""
@@ -56,6 +59,7 @@ class Trust(Group):
         material = self._services.security.certificates.material
         return {"serial": material.serial, "not_after": documents.to_text(material.not_after)}
 
+    @operation("anchor.list", "GET /audit/anchors", action="anchors.read", answer="AnchorList")
     async def anchors(self, caller: Caller, request: requests.OfNode) -> JsonObject:
         """Where the audit logs of the nodes stood when, as the database they share has it: the last 5,000
         anchors of a node or the newest of each, newest first; whether the database keeps the nodes from
@@ -73,6 +77,7 @@ class Trust(Group):
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
         return {"shared": True, "append_only": not may_change, "anchors": entries}
 
+    @operation("audit.list", "GET /audit", action="audit.read", answer="AuditPage", forgiving=False)
     async def audit(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
         """Records of this node's audit log, newest first: ask again with `next` as `before`."""
         from novacron.security.audit.pages import newest
@@ -80,32 +85,6 @@ class Trust(Group):
         directory = self._services.security.audit.directory
         return await trio.to_thread.run_sync(
             newest, directory, request.before, request.limit, request.search
-        )
-
-    def table(self) -> tuple[Operation, ...]:
-        row = partial(Operation, forgiving=True)
-        return (
-            row("node.join", "node.join", "POST", "/join", self.join, "JoinRequest", "Joined"),
-            row(
-                "certificate.renew",
-                "certificate.renew",
-                "POST",
-                "/certificate/renew",
-                self.renew,
-                answer="RenewedCertificate",
-            ),
-            row(
-                "anchor.list",
-                "anchors.read",
-                "GET",
-                "/audit/anchors",
-                self.anchors,
-                "OfNode",
-                "AnchorList",
-            ),
-            Operation(
-                "audit.list", "audit.read", "GET", "/audit", self.audit, "ReadAudit", "AuditPage"
-            ),
         )
 
     def _peer_address(self) -> str:

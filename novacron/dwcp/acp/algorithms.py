@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.environment.path import DATACENTER, INTERNET, LOSSY, NEAR_US, PathMeasure
+from novacron.environment.path import DATACENTER, HYBRID, INTERNET, LOSSY, NEAR_US, PathMeasure
 from novacron.record import Record
 
 SAME_HOST: Final = "same-host"
+MIXED: Final = "mixed"
+"""The name of a hybrid path in the answers about links."""
 UNMEASURED: Final = "unmeasured"
 
 CUBIC: Final = "cubic"
@@ -38,7 +40,7 @@ class Policy(Record):
 
 class PathClass(Record):
     name: str
-    """The path's mode, as ``novacron mode`` shows it; or ``same-host``, or ``unmeasured``."""
+    """The path's mode (:data:`MIXED` for hybrid), ``same-host``, or ``unmeasured``."""
     congestion: str
     """Wanted; empty: the kernel's own."""
     why: str
@@ -64,7 +66,7 @@ def _describe(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
     seen = f"round trip {milliseconds(measure.min_rtt_us)}"
     if measure.segments:
         seen += f", {measure.loss:.2%} lost"
-    return measure.mode or UNMEASURED, seen
+    return MIXED if measure.mode == HYBRID else measure.mode or UNMEASURED, seen
 
 
 def short_and_clean(measure: PathMeasure | None) -> bool | None:

@@ -45,7 +45,7 @@ NEAR, METRO, FAR = (
         (NEAR, False, ALLOWED, "datacenter", "dctcp"),
         (NEAR, False, ALLOWED._replace(mode="internet"), "datacenter", "cubic"),
         (NEAR._replace(loss=0.01), False, ALLOWED, "datacenter", "bbr"),
-        (METRO, False, ALLOWED._replace(mode="datacenter"), "hybrid", "bbr"),
+        (METRO, False, ALLOWED._replace(mode="datacenter"), "mixed", "bbr"),
         (FAR, False, ALLOWED._replace(mode="datacenter"), "internet", "bbr"),
         (None, False, ALLOWED, "unmeasured", "bbr"),
         (None, False, ALLOWED._replace(mode="datacenter"), "unmeasured", "dctcp"),
