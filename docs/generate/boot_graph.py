@@ -45,7 +45,7 @@ def rendered() -> str:
             "",
             "## Dependencies",
             "",
-            "An arrow leads to what must be settled first; a dotted one is a wish: waited for, and done",
+            "An arrow leads to what must be settled first; a dotted one is optional: waited for, and done",
             "without if it fails. A component also waits for the phases before its own.",
             "",
             "```mermaid",

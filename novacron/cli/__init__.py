@@ -1,7 +1,8 @@
 """The operator's command. Parses, calls, prints; no logic.
 
-To add a command, name its module in :data:`COMMANDS`; ``pool.py`` is a short example. ``actions`` builds
-its parser, ``client`` calls an operation of :mod:`novacron.api.operations`, ``tables`` prints the answer.
+To add a command, name its module in :data:`COMMANDS`; ``storage/pool.py`` is a short example.
+``actions`` builds its parser, ``client`` calls an operation of :mod:`novacron.api.operations`,
+and ``output`` prints the answer.
 
 Only the module of the command that was asked for is imported: ``novacron version`` must not pay
 for what ``novacron audit`` needs.
@@ -23,47 +24,47 @@ if TYPE_CHECKING:
     import argparse
 
 COMMANDS = {
-    "boot": "process",
-    "stop": "process",
-    "reload": "process",
-    "logs": "logs",
-    "status": "node",
-    "components": "node",
-    "health": "node",
-    "alerts": "alerts",
-    "environment": "node",
-    "peers": "node",
-    "nodes": "nodes",
-    "version": "node",
-    "send": "send",
-    "receive": "send",
-    "transfers": "transfers",
-    "links": "links",
-    "dwcp": "dwcp",
-    "hde": "hde",
-    "mode": "mode",
-    "cluster": "cluster",
-    "config": "config",
-    "join": "join",
-    "identity": "identity",
-    "pki": "pki",
-    "token": "token",
-    "keys": "keys",
-    "certificate": "certificate",
-    "audit": "audit",
-    "database": "database",
-    "access": "access",
+    "boot": "node.process",
+    "stop": "node.process",
+    "reload": "node.process",
+    "logs": "node.logs",
+    "status": "node.status",
+    "components": "node.status",
+    "health": "node.status",
+    "alerts": "node.alerts",
+    "environment": "node.status",
+    "peers": "node.status",
+    "nodes": "cluster.nodes",
+    "version": "node.status",
+    "send": "dwcp.send",
+    "receive": "dwcp.send",
+    "transfers": "dwcp.transfers",
+    "links": "dwcp.links",
+    "dwcp": "dwcp.status",
+    "hde": "dwcp.hde",
+    "mode": "dwcp.mode",
+    "cluster": "cluster.state",
+    "config": "node.config",
+    "join": "cluster.join",
+    "identity": "node.identity",
+    "pki": "security.pki",
+    "token": "security.token",
+    "keys": "security.keys",
+    "certificate": "security.certificate",
+    "audit": "security.audit",
+    "database": "database.commands",
+    "access": "security.access",
     "vm": "vm",
-    "image": "image",
-    "task": "task",
-    "pool": "pool",
-    "replica": "replica",
-    "node": "capacity",
-    "rebalance": "rebalance",
-    "events": "events",
+    "image": "storage.image",
+    "task": "node.task",
+    "pool": "storage.pool",
+    "replica": "storage.replica",
+    "node": "cluster.capacity",
+    "rebalance": "cluster.rebalance",
+    "events": "node.events",
     "context": "context",
     "support": "support",
-    "ml": "ml",
+    "ml": "node.ml",
     "help": "help",
     "proto": "help",
     "completion": "completion",
@@ -141,7 +142,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         return printing(lambda: _run(args, leading), "novacron: ")
     except NovaCronError as error:
-        from novacron.cli.failure import print_error
+        from novacron.cli.output.failure import print_error
 
         print_error(error)
         invalid = isinstance(error, ConfigError) and isinstance(error, InvalidError)

@@ -10,8 +10,8 @@ import sys
 from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.client import context_client
 from novacron.cli.context_file import LOCAL, VARIABLE, Context, ContextError, Contexts, unless_named
+from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, cell, table
 
 _ADD = "novacron context add prod node-a:7400 --token-file prod.token --ca-file prod.pem"
 

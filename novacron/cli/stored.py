@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeAlias
 
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.tables import as_json
+from novacron.cli.output.tables import as_json
 from novacron.config.options import add_configuration_options
 from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityError
 

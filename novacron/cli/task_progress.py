@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Self
 
 from novacron.cli import EXIT_INTERRUPTED
-from novacron.cli.advance import Advance
 from novacron.cli.client import NodeClient
-from novacron.cli.failure import print_error
-from novacron.cli.progress import seconds, size
-from novacron.cli.tables import as_json, cell
-from novacron.cli.watching import Follower
+from novacron.cli.follower import Follower
+from novacron.cli.output.failure import print_error
+from novacron.cli.output.progress import seconds, size
+from novacron.cli.output.progress_bar import Advance
+from novacron.cli.output.tables import as_json, cell
 from novacron.errors import ApiError, UnavailableError
 
 Task = Mapping[str, Any]

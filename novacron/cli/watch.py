@@ -12,8 +12,8 @@ import time
 from contextlib import redirect_stdout, suppress
 
 from novacron.cli.client import client_for
-from novacron.cli.tables import cell
-from novacron.cli.watching import POLL, Follower
+from novacron.cli.follower import POLL, Follower
+from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
 
 EVERY = 1.0

@@ -61,15 +61,15 @@ ALLOWED_BLOCKING = {
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/cli/watching.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (
         "novacron/cluster/authority_client.py",
         "socket.create_connection",
     ): "a command has no event loop",
-    ("novacron/cli/rotation.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/events.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/logs.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/security/rotation.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/node/events.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/node/logs.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
 }
 

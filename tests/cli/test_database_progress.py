@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from novacron.cli import advance
-from novacron.cli.database_actions import DatabaseAdvance
+from novacron.cli.database.actions import DatabaseAdvance
+from novacron.cli.output import progress_bar
 
 
 def test_where_nothing_can_be_redrawn_there_is_a_line_now_and_then(
@@ -16,7 +16,7 @@ def test_where_nothing_can_be_redrawn_there_is_a_line_now_and_then(
     with DatabaseAdvance(silent=False) as report:
         report("writing a", 1, 10, 100)
         assert capsys.readouterr().err == "", "the first is due after a while"
-        monkeypatch.setattr(advance, "LINE_INTERVAL", 0.0)
+        monkeypatch.setattr(progress_bar, "LINE_INTERVAL", 0.0)
         report("writing a\x1b[2J", 5, 10, 2048)
         report("waiting", 0, 0, 0)
     lines = capsys.readouterr().err.splitlines()
@@ -31,7 +31,7 @@ def test_on_a_terminal_there_is_a_bar_that_goes_away(monkeypatch: pytest.MonkeyP
     terminal = Terminal()
     monkeypatch.setattr("sys.stderr", terminal)
     monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setattr(advance, "REDRAW", 0.0)
+    monkeypatch.setattr(progress_bar, "REDRAW", 0.0)
     with DatabaseAdvance(silent=False) as report:
         report("checking", 0, 0, 0)
         report("writing a", 5, 10, 2048)
@@ -44,7 +44,7 @@ def test_on_a_terminal_there_is_a_bar_that_goes_away(monkeypatch: pytest.MonkeyP
 def test_silence_is_silent(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(advance, "LINE_INTERVAL", 0.0)
+    monkeypatch.setattr(progress_bar, "LINE_INTERVAL", 0.0)
     with DatabaseAdvance(silent=True) as report:
         report("writing a", 5, 10, 2048)
     assert capsys.readouterr().err == ""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from novacron.cli.encoding import SHOWN_DECISIONS, encoding
-from novacron.cli.progress import details, ratio, summary
+from novacron.cli.dwcp.encoding import SHOWN_DECISIONS, encoding
+from novacron.cli.output.progress import details, ratio, summary
 from novacron.dwcp.hde.report import NOTHING, Coded, CodingReport, Decision, StageSeconds
 from tests.api.dwcp_stand_in import transfer_view
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from novacron.cli.logs import LogFiles, NoLogError
+from novacron.cli.node.logs import LogFiles, NoLogError
 from novacron.data_directory import DataDirectory
 from novacron.log.writer import LogWriter
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from novacron.cli import COMMANDS, main
-from novacron.cli.failure import error_block
+from novacron.cli.output.failure import error_block
 from novacron.cli.reference import path, reference_markdown
 from novacron.errors import BootError, TransientError
 
@@ -94,7 +94,7 @@ def test_an_interruption_exits_as_shells_expect(monkeypatch: pytest.MonkeyPatch)
     def interrupt(*args: object, **kwargs: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("novacron.cli.config.load_from", interrupt)
+    monkeypatch.setattr("novacron.cli.node.config.load_from", interrupt)
     assert main(["config", "check"]) == 130
 
 
@@ -120,7 +120,7 @@ def test_a_command_imports_only_what_it_needs() -> None:
         "from novacron.cli import main\n"
         "assert main(['config', 'explain', 'api.port']) == 0\n"
         "heavy = ['trio', 'yaml', 'cryptography', 'fastapi', 'http.client', 'rich', 'asyncio',\n"
-        "    'novacron.cli.audit', 'novacron.cli.node', 'novacron.security']\n"
+        "    'novacron.cli.security.audit', 'novacron.cli.node.status', 'novacron.security']\n"
         "print([name for name in heavy if name in sys.modules], file=sys.stderr)\n"
     )
     done = subprocess.run(

@@ -15,8 +15,8 @@ import pytest
 
 from novacron.cli import client
 from novacron.cli.client import client_for, is_loopback, read_token, split_address
+from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.parser import build_parser
-from novacron.cli.tables import cell, pairs, table
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
 from tests.cli.conftest import Answers, write_node

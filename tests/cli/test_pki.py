@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from novacron.cli import main
-from novacron.cli.database import authorities_of
+from novacron.cli.database.actions import authorities_of
 from novacron.cli.stored import StoredNode
 from novacron.config.options import add_configuration_options
 from novacron.security.pki.join_tokens import parse

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cli import process
+from novacron.cli.node import process
 from novacron.data_directory import DataDirectory
 from novacron.lock import DataDirectoryLock
 from tests.integration.node_process import NodeProcess

@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from novacron.cli.progress import (
+from novacron.cli.output.progress import (
     Bars,
     Lines,
     Silence,

@@ -49,8 +49,8 @@ FAILED = transfer_view(
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("novacron.cli.watching.POLL", 0.01)
-    monkeypatch.setattr("novacron.cli.watching.RETRY", 0.01)
+    monkeypatch.setattr("novacron.cli.follower.POLL", 0.01)
+    monkeypatch.setattr("novacron.cli.follower.RETRY", 0.01)
 
 
 def starting(rest: Answers, *then: tuple[int, Any]) -> None:
@@ -265,7 +265,7 @@ def test_a_node_that_comes_back_elsewhere_is_found(
 def test_a_node_that_stays_away_is_given_up_on(
     run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.cli.watching.PATIENCE", 0.05)
+    monkeypatch.setattr("novacron.cli.follower.PATIENCE", 0.05)
     starting(rest, (200, HANG_UP))
     status, _, err = run("send", "/a", "n:b", *at(node))
     assert status == 1

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from novacron.cli.tables import pairs, table
+from novacron.cli.output.tables import pairs, table
 from novacron.cli.times import clock
 
 LONG = "the disk that holds the images of this pool has not answered for eleven minutes"

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.cli.transfer_arguments import (
+from novacron.cli.dwcp.transfer_arguments import (
     TransferArgumentError,
     codec,
     local_path,

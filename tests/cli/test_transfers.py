@@ -23,7 +23,7 @@ ACTIVE = "/api/v1/transfers?state=active"
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("novacron.cli.watching.POLL", 0.01)
+    monkeypatch.setattr("novacron.cli.follower.POLL", 0.01)
 
 
 def listed(*views: dict[str, Any]) -> tuple[int, Any]:

@@ -8,8 +8,8 @@ import time
 from pathlib import Path
 
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
+from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, cell
 from novacron.text import readable
 
 

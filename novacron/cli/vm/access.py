@@ -16,11 +16,11 @@ from typing import Any
 from novacron.cli.actions import add_node_action, part
 from novacron.cli.client import CHANGE_DEADLINE, client_for
 from novacron.cli.context_file import LOCAL
-from novacron.cli.failure import print_error
+from novacron.cli.follower import Follower
+from novacron.cli.output.failure import print_error
+from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers, duration
-from novacron.cli.streaming import StreamBrokenError, run
-from novacron.cli.tables import as_json, cell
-from novacron.cli.watching import Follower
+from novacron.cli.streams import StreamBrokenError, run
 from novacron.errors import ApiError
 
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"

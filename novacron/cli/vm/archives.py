@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
-from novacron.cli.progress import size
+from novacron.cli.output.progress import size
+from novacron.cli.output.tables import as_json, cell
+from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.streaming import StreamBrokenError, open_stream, run
-from novacron.cli.tables import as_json, cell
+from novacron.cli.streams import StreamBrokenError, open_stream, run
 from novacron.cli.task_progress import Work
-from novacron.cli.uploading import upload
 from novacron.cli.vm.arguments import name
 
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
+from novacron.cli.storage.upload import REFERENCE
 from novacron.cli.stored import ArgumentError
-from novacron.cli.uploading import REFERENCE
 from novacron.text import seconds
 from novacron.units import MIB
 

@@ -10,7 +10,7 @@ import trio
 
 from novacron.cli.client import NodeClient
 from novacron.cli.standard_streams import read_input, write_output
-from novacron.cli.streaming import open_stream
+from novacron.cli.streams import open_stream
 from novacron.cli.vm.terminal import Modes, Raw, split_at_leave
 
 INPUT, OUTPUT = 0, 1

@@ -11,11 +11,11 @@ from novacron.address import join_address
 from novacron.cli import sizes
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
 from novacron.cli.client import client_for
+from novacron.cli.dwcp.transfer_arguments import rate
+from novacron.cli.output.tables import as_json, cell
+from novacron.cli.storage.upload import image_for
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.tables import as_json, cell
 from novacron.cli.task_progress import Task, Work
-from novacron.cli.transfer_arguments import rate
-from novacron.cli.uploading import image_for
 from novacron.cli.vm.arguments import (
     image_name,
     interval,

@@ -14,9 +14,9 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import NodeClient
-from novacron.cli.progress import size
+from novacron.cli.output.progress import size
+from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.tables import cell
 from novacron.cli.task_progress import Work
 from novacron.cli.vm.arguments import name
 

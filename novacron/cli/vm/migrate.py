@@ -10,12 +10,12 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, add_task_options, part
 from novacron.cli.client import NodeClient, client_for
-from novacron.cli.progress import seconds, size, span
+from novacron.cli.dwcp.transfer_arguments import rate
+from novacron.cli.output.progress import seconds, size, span
+from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.tables import as_json, cell
 from novacron.cli.task_progress import ENDED, FAILED, Task, Work
 from novacron.cli.times import coming
-from novacron.cli.transfer_arguments import rate
 from novacron.text import seconds as seconds_of
 
 

@@ -8,9 +8,9 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, add_task_options, part
 from novacron.cli.client import client_for
-from novacron.cli.progress import seconds, size
+from novacron.cli.output.progress import seconds, size
+from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, cell, table
 from novacron.cli.task_progress import FAILED, Work
 from novacron.cli.vm.migrate import moved
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
 from novacron.cli.client import NodeClient, client_for
-from novacron.cli.failure import print_error
+from novacron.cli.output.failure import print_error
+from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers, duration
-from novacron.cli.tables import as_json, cell
 from novacron.cli.task_progress import FAILED, Task, Work
 from novacron.errors import ApiError
 

@@ -9,9 +9,9 @@ from functools import partial
 import trio
 
 from novacron.cli.client import NodeClient
-from novacron.cli.failure import print_error
+from novacron.cli.output.failure import print_error
 from novacron.cli.standard_streams import read_input, write_output
-from novacron.cli.streaming import READ, Stream, open_stream
+from novacron.cli.streams import READ, Stream, open_stream
 from novacron.errors import ApiError
 
 INPUT, OUTPUT = 0, 1

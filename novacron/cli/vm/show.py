@@ -8,9 +8,9 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, part
 from novacron.cli.client import NodeLacksError, client_for
-from novacron.cli.progress import seconds, size
+from novacron.cli.output.progress import seconds, size
+from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.tables import as_json, cell, pairs, table
 from novacron.cli.times import clock, latest
 from novacron.cli.vm.create import port_text
 

@@ -1,0 +1,119 @@
+"""``novacron nodes``: the nodes of the cluster."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.client import NodeLacksError, NodeUnreachableError, client_for
+from novacron.cli.output.progress import size
+from novacron.cli.output.tables import as_json, cell, table
+from novacron.cli.stored import Subparsers
+from novacron.cli.times import clock, latest
+
+Node = Mapping[str, Any]
+
+_COLUMNS = ("name", "state", "seen_by", "vms", "free_memory", "mode", "version", "id", "address")
+_LEAST = ("address", "id", "version", "mode")
+
+
+def register(subparsers: Subparsers) -> None:
+    """Add ``nodes``."""
+    parser = add_node_action(
+        subparsers,
+        "nodes",
+        show_nodes,
+        "the nodes of the cluster",
+        "Show every node of the cluster that this one knows, this one first: its state, how many of\n"
+        "the others have a session with it, its machines (running and all), and what memory is free for\n"
+        "more. A node that does not answer is unknown, not dead: below the table stands who sees it.",
+        [
+            ("novacron nodes", "a table, one line a node"),
+            ("novacron nodes --watch", "kept up to date, until Ctrl-C"),
+            ("novacron nodes --json", "with whole ids, labels and processors"),
+        ],
+    )
+    add_asking_options(parser, passed_on=False)
+
+
+def show_nodes(args: argparse.Namespace) -> int:
+    answer = _read(client_for(args).get)
+    shown = args.essence = _shown(answer["nodes"])
+    print(as_json(answer) if args.json else shown)
+    return 0
+
+
+def _read(get: Callable[[str], Any]) -> Any:
+    try:
+        return get("cluster/nodes")
+    except (NodeLacksError, NodeUnreachableError):
+        # Its release is older than this command, or it runs without machines.
+        return get("nodes")
+
+
+def _shown(nodes: list[Node]) -> str:
+    notes = [note for node in nodes if (note := _note(node))]
+    lines = [table(_COLUMNS, [_row(node) for node in nodes], least=_LEAST)]
+    return "\n".join([*lines, "", *notes] if notes else lines)
+
+
+def _row(node: Node) -> list[Any]:
+    vms, limit = node.get("vms"), node.get("memory_limit_bytes")
+    seen = len(node.get("seen_by", ()))
+    others = seen + len(node.get("not_seen_by", ()))
+    return [
+        node["name"],
+        _state(node),
+        f"{seen} of {others}" if others else None,
+        f"{vms['running']} of {vms['all']}" if vms else None,
+        None if limit is None else size(max(0, limit - node["memory_committed_bytes"])),
+        node.get("mode"),
+        node.get("version"),
+        # As much of the id as is needed to name the node by it.
+        str(node["node_id"])[:8],
+        node["address"],
+    ]
+
+
+def _state(node: Node) -> str:
+    if node["state"] in ("this node", "id in use twice"):
+        state = str(node["state"])
+    else:
+        state = str(node.get("status", node["state"])).replace("older", "older release")
+    return f"{state}, cordoned" if node.get("cordoned") else state
+
+
+def _note(node: Node) -> str:
+    """The note on a node below the table, if it needs one."""
+    name = cell(node["name"])
+    notes = [_state_note(node)]
+    if taken := node.get("taken_vms"):
+        places = ", ".join(f"{cell(vm)} ({cell(to)})" for vm, to in sorted(taken.items()))
+        notes.append(f"of its machines run elsewhere now: {places}")
+    if node.get("in_doubt"):
+        notes.append(
+            "too many nodes fell silent at once to start its machines elsewhere; if it is off for good: "
+            f"novacron node remove {name}"
+        )
+    return "; ".join(filter(None, notes))
+
+
+def _state_note(node: Node) -> str:
+    """Why it is in its state."""
+    name = cell(node["name"])
+    if node.get("status") == "unknown":
+        heard = node["heard_at"]
+        since = f"it last answered {latest(heard)}" if heard else "it never answered this node"
+        if not node["seen_by"]:
+            return f"{name} is unknown: {since}; nobody sees it"
+        text = f"{name} is unknown: {since}; seen by {', '.join(map(cell, node['seen_by']))}"
+        if node["not_seen_by"]:
+            text += f", not by {', '.join(map(cell, node['not_seen_by']))}"
+        return text
+    if node.get("cordoned"):
+        reason = f": {cell(node['reason'])}" if node["reason"] else ""
+        until = f" until {clock(node['until'])}" if node["until"] else ""
+        return f"{name} takes no new machines{until}{reason}"
+    return ""

@@ -1,0 +1,128 @@
+"""``novacron cluster``: what the nodes share."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from novacron.cli.actions import add_group, add_node_action, add_shared_options
+from novacron.cli.client import client_for
+from novacron.cli.node.status import items_of
+from novacron.cli.output.progress import seconds
+from novacron.cli.output.tables import as_json, cell, table
+from novacron.cli.stored import Subparsers
+from novacron.errors import NovaCronError
+
+
+def register(subparsers: Subparsers) -> None:
+    """Add ``cluster`` and its actions."""
+    actions = add_group(
+        subparsers,
+        "cluster",
+        "the state that the nodes share",
+        "Look at the state that the nodes of the cluster share, and at the nodes that keep it.",
+        [("novacron cluster status", "who votes, and what a lost node would mean now")],
+    )
+    add_node_action(
+        actions,
+        "status",
+        status,
+        "who keeps the state, and what a lost node would mean",
+        "Show the mode and its reason, which nodes keep the shared state, which of them leads, what the\n"
+        "loss of a node would mean now, and why the other nodes do not vote.",
+        [
+            ("novacron cluster status", "at any node"),
+            ("novacron cluster status --json | jq -r .leader", "for scripts"),
+        ],
+    )
+    parser = add_node_action(
+        actions,
+        "recover",
+        recover,
+        "go on with the last copy of the state",
+        "Have this node go on alone with what it has of the shared state, where most of the nodes that\n"
+        "kept it are lost for good. Changes of the last moment before the loss may be missing. Nodes\n"
+        "that come back get a new copy.",
+        [
+            ("novacron cluster recover --others-stay-off", "on the node that is left"),
+        ],
+        {"1": "it is not needed, or would put the state at risk; nothing was changed"},
+    )
+    parser.add_argument(
+        "--others-stay-off",
+        action="store_true",
+        help="your word that none of the lost nodes runs on, cut off from here",
+    )
+    add_shared_options(actions)
+
+
+def recover(args: argparse.Namespace) -> int:
+    body = {"others_stay_off": args.others_stay_off}
+    answer = client_for(args).post("cluster/recover", body)
+    print(as_json(answer) if args.json else _shown(answer))
+    return 0
+
+
+def status(args: argparse.Namespace) -> int:
+    client = client_for(args)
+    answer = client.get("cluster")
+    # The state is shown all the same to a caller who may not read machines, or where that fails.
+    with contextlib.suppress(NovaCronError):
+        listed = client.get("cluster/vms")
+        answer["vms"] = [
+            {name: vm.get(name) for name in ("name", "node", "on_node_loss", "exposed", "replica")}
+            for vm in (*listed["vms"], *listed["elsewhere"])
+            if vm.get("replica") or vm.get("on_node_loss") == "restart"
+        ]
+    print(as_json(answer) if args.json else _shown(answer))
+    return 0
+
+
+def _shown(answer: Mapping[str, Any]) -> str:
+    lines = [f"{cell(answer.get('mode'))}: {cell(answer.get('why'))}"]
+    if answer.get("mode") == "gossip":
+        lines.append("This node takes over no machine: one comes here only by a migration.")
+    if answer.get("loss"):
+        lines.append(f"If a node is lost: {cell(answer['loss'])}.")
+    if answer.get("next"):
+        lines.append(f"Next: {cell(answer['next'])}")
+    voters = items_of(answer, "voters")
+    if voters:
+        columns = ("node", "role", "state", "version")
+        rows = [
+            [
+                row.get("name"),
+                "leader" if row.get("leads") else row.get("role"),
+                row.get("state"),
+                row.get("version"),
+            ]
+            for row in voters
+        ]
+        lines += ["", table(columns, rows)]
+    others = [row for row in items_of(answer, "others") if row.get("cannot_vote")]
+    if others:
+        lines += ["", "Nodes that cannot vote:"]
+        lines += [f"  {cell(row.get('name'))}: {cell(row['cannot_vote'])}" for row in others]
+    if answer.get("vms"):
+        lines += ["", *_survivors(answer["vms"])]
+    return "\n".join(lines)
+
+
+def _survivors(vms: list[Mapping[str, Any]]) -> list[str]:
+    """What the loss of its node would mean to each of the machines that are to outlive it."""
+    rows, notes = [], []
+    for vm in sorted(vms, key=lambda vm: vm["name"].lower()):
+        replica, loss = vm["replica"] or {}, "none"
+        if replica:
+            at = replica["copied_at"]
+            loss = f"the last {seconds(max(0.0, time.time() - at))}" if at else "all"
+        fate = "restarts" if vm["on_node_loss"] == "restart" and not vm["exposed"] else "waits"
+        rows.append([vm["name"], vm["node"], fate, replica.get("node"), loss])
+        if vm["exposed"]:
+            notes.append(f"{cell(vm['name'])} would wait for its node: {cell(vm['exposed'])}")
+        if replica.get("why"):
+            notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(replica['why'])}")
+    return [table(("vm", "node", "without it", "replica", "possible loss"), rows), *notes]

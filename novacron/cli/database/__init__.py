@@ -1,0 +1,1 @@
+"""``novacron database``: check, migrate, back up, restore and copy the database."""

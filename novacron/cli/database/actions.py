@@ -1,0 +1,373 @@
+"""Runs the actions of ``novacron database`` and prints their results."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from contextlib import closing, nullcontext
+from pathlib import Path
+from typing import Any
+
+from novacron.cli.database.commands import node_id_of
+from novacron.cli.output.progress import size
+from novacron.cli.output.progress_bar import Advance
+from novacron.cli.output.tables import as_json, cell, pairs, table
+from novacron.cli.parser import version
+from novacron.cli.stored import ArgumentError, StoredNode
+from novacron.config.options import load_beside_node
+from novacron.database.copies.loader import check_revision
+from novacron.database.copies.operations import (
+    Finding,
+    Occupant,
+    Operations,
+    Restored,
+    Verification,
+    instant,
+)
+from novacron.database.copies.reader import BackupFile, open_file
+from novacron.database.copies.sqlite import SqliteOperations
+from novacron.database.copies.sqlite_restore import stopped_node
+from novacron.database.copies.sqlite_tables import SqliteSnapshot
+from novacron.database.copies.tables import (
+    BackupInvalidError,
+    DatabaseNotEmptyError,
+    Snapshot,
+    describe,
+)
+from novacron.database.copies.writer import unused_name, write_backup
+from novacron.database.schema import migrations_after
+from novacron.database.store import DatabaseCorruptError
+
+PENDING = 3
+
+
+class DatabaseAdvance(Advance):
+    """A :class:`~novacron.database.copies.tables.Report` on standard error; use it in ``with``."""
+
+    def __call__(self, step: str, rows: int = 0, total: int = 0, size_: int = 0) -> None:
+        parts = [step]
+        if total:
+            parts.append(f"{rows} of {total} rows")
+        if size_:
+            parts.append(size(size_))
+        self.show(", ".join(parts), rows, total)
+
+
+def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
+    """For *engine*, by default the configured one."""
+    kind: type[Operations] = SqliteOperations
+    if (engine or node.settings.database.engine) == "postgresql":
+        from novacron.database.copies.postgresql import PostgresqlOperations
+
+        kind = PostgresqlOperations
+    return kind(
+        node.settings.database, node.directory, node_id_of(node), lambda: authorities_of(node)
+    )
+
+
+def authorities_of(node: StoredNode) -> tuple[str, ...]:
+    """The names of the node's cluster: the hash of its first authority's key, then of those
+    that it trusts and of those it trusted before.
+
+    Raises:
+      CertificateError: there is none, or it cannot be read.
+      RootsError: the list of them is damaged.
+    """
+    from novacron.cli.security.certificate import read
+    from novacron.security.pki import inspection, trust_bundle
+
+    outside = node.settings.security.ca_certificate
+    path = Path(outside) if outside else node.directory.pki / "ca.pem"
+    data = read(path)
+    roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
+    trusted = [inspection.key_hash(root.public_key()) for root in roots]
+    document = None if outside else trust_bundle.read(data, str(path))
+    if document is None:
+        return tuple(trusted)
+    return tuple(dict.fromkeys((document.cluster, *trusted, *document.former)))
+
+
+def show_status(args: argparse.Namespace) -> int:
+    found = operations_of(StoredNode(args, change=False)).status()
+    if args.json:
+        print(as_json(found))
+    else:
+        _print_status(found)
+    if found["state"] == "unusable":
+        return 1
+    return 0 if found["state"] == "current" else PENDING
+
+
+def _print_status(found: dict[str, Any]) -> None:
+
+    tables, backups = found.pop("tables"), found.pop("backups")
+    shown = {name.replace("_", " "): value for name, value in found.items() if value is not None}
+    if found["size"] is not None:
+        shown["size"] = size(found["size"])
+    shown["pending"] = ", ".join(found["pending"]) or "nothing"
+    print(pairs(shown))
+    if tables:
+        print()
+        print(table(("table", "rows"), [[row["table"], row["rows"]] for row in tables]))
+    print()
+    if backups:
+        rows = [[row["made"], size(row["size"]), row["file"]] for row in backups]
+        print(table(("backup", "size", "file"), rows))
+    else:
+        print("There are no backups beside it.")
+
+
+def migrate_schema(args: argparse.Namespace) -> int:
+
+    node = StoredNode(args, change=not args.dry_run)
+    target = operations_of(node)
+    pending = migrations_after(target.revision())
+    if args.dry_run or not pending:
+        if args.json:
+            print(as_json({"pending": pending, "migrated": False}))
+        elif pending:
+            print("These would be run, in one transaction:")
+            print("\n".join(f"  {step}" for step in pending))
+        else:
+            print("The schema is the newest.")
+        return PENDING if pending else 0
+    node.record("database.migrate", target.place, steps=pending)
+    with DatabaseAdvance(silent=args.json) as report:
+        done = target.migrate(report)
+    if args.json:
+        document = {"pending": [], "migrated": True, "from": done.before, "to": done.after}
+        print(as_json(document | {"backup": None if done.backup is None else str(done.backup)}))
+        return 0
+    print(f"Migrated from version {done.before or 'none'} to {done.after}.")
+    if done.backup is not None:
+        print(f"As it was before: {done.backup}")
+    return 0
+
+
+def verify_database(args: argparse.Namespace) -> int:
+    if args.backup:
+        return _verify_backup(args)
+
+    target = operations_of(StoredNode(args, change=False))
+    done = target.verify(full=not args.quick)
+    _print_findings(target.place, done, as_document=args.json)
+    return 1 if done.findings else 0
+
+
+def _print_findings(place: str, done: Verification, *, as_document: bool) -> None:
+    found = done.findings
+    if as_document:
+        rows = [{"what": one.what, "remedy": one.remedy} for one in found]
+        print(as_json({"place": place, "ok": not found, "findings": rows, "notes": done.notes}))
+        return
+    for one in found:
+        print(f"{cell(one.what)}. {one.remedy[:1].upper()}{one.remedy[1:]}.")
+    for note in done.notes:
+        print(f"Note: {cell(note)}.")
+    count = "1 finding." if len(found) == 1 else f"{len(found)} findings."
+    print(f"{place}: " + (count if found else "nothing is wrong."))
+
+
+def _verify_backup(args: argparse.Namespace) -> int:
+
+    busy_timeout = load_beside_node(args).settings.database.busy_timeout
+    try:
+        source = open_file(Path(args.backup), busy_timeout=busy_timeout)
+        with closing(source), DatabaseAdvance(silent=args.json) as report:
+            source.verify(report)
+            document = _describe_file(source)
+    except (BackupInvalidError, DatabaseCorruptError) as error:
+        # Damage is an answer here, not a failure of the command.
+        finding = Finding(error.why or error.what, error.remedy)
+        _print_findings(args.backup, Verification([finding], []), as_document=args.json)
+        return 1
+    if args.json:
+        print(as_json(document | {"ok": True}))
+    else:
+        rows = document.pop("tables")
+        print(pairs(document))
+        print()
+        print(table(("table", "rows"), [[row["table"], row["rows"]] for row in rows]))
+        print("\nNothing is wrong with it.")
+    return 0
+
+
+def back_up(args: argparse.Namespace) -> int:
+
+    node = StoredNode(args, change=True)
+    source = operations_of(node)
+    path = Path(args.file) if args.file else unused_name(source.backups, "novacron")
+    started = time.monotonic()
+    with DatabaseAdvance(silent=args.json) as report, closing(source.open_snapshot()) as snapshot:
+        node.record("database.backup", source.place, file=str(path.absolute()))
+        made = write_backup(snapshot, path, version(), report)
+    took = time.monotonic() - started
+    if args.json:
+        document = {
+            "file": str(made.path),
+            "size": made.size,
+            "sha256": made.sha256,
+            "seconds": round(took, 3),
+            **describe(snapshot),
+        }
+        print(as_json(document))
+    else:
+        rows = made.header.rows
+        print(f"{made.path}: {rows} rows, {size(made.size)}, in {took:.1f} s.")
+        print(f"SHA-256 at its end: {made.sha256}")
+    return 0
+
+
+def restore_backup(args: argparse.Namespace) -> int:
+
+    node = StoredNode(args, change=True)
+    target = operations_of(node)
+    busy_timeout = node.settings.database.busy_timeout
+    with closing(open_file(Path(args.file), busy_timeout=busy_timeout)) as source:
+        return _replace(args, node, target, source)
+
+
+def copy_database(args: argparse.Namespace) -> int:
+
+    kind, colon, name = args.source.partition(":")
+    if kind != "sqlite" or not colon:
+        raise ArgumentError(
+            f"cannot copy from {args.source}",
+            why="only a SQLite file can be copied",
+            remedy="write sqlite:PATH; from PostgreSQL take a backup and restore that",
+        )
+    node = StoredNode(args, change=True)
+    target = operations_of(node, args.to)
+    own = Path(node.settings.database.path or node.directory.database / "novacron.db")
+    path = Path(name) if name else own
+    # What a node writes after the copy began would stay behind.
+    mine = path.exists() and own.exists() and path.samefile(own)
+    stopped = mine and not args.force
+    with stopped_node(node.directory, "copy") if stopped else nullcontext():
+        source = SqliteSnapshot(path, busy_timeout=node.settings.database.busy_timeout)
+        with closing(source):
+            return _replace(args, node, target, source)
+
+
+def _replace(
+    args: argparse.Namespace,
+    node: StoredNode,
+    target: Operations,
+    source: BackupFile | SqliteSnapshot,
+) -> int:
+    """Check *source*, say what it replaces in *target*, ask, and do it."""
+
+    check_revision(source)
+    if not args.adopt:
+        target.check_adoption(source)
+    with DatabaseAdvance(silent=args.json) as report:
+        source.verify(report)
+    with target.alone(args.action, force=args.force):
+        there = target.occupant()
+        if not args.adopt:
+            target.check_occupant(there)
+        if there is not None and (there.rows or there.fault):
+            _confirm(args, target, there, yes=args.force if args.action == "copy" else args.yes)
+        node.record(
+            f"database.{args.action}",
+            target.place,
+            source=source.place,
+            replaces=None if there is None else {"rows": there.rows, "fault": there.fault},
+        )
+        with DatabaseAdvance(silent=args.json) as report:
+            done = target.restore(source, report, keep=not args.discard)
+    _say_restored(args, target, source, there, done)
+    return 0
+
+
+def _confirm(args: argparse.Namespace, target: Operations, there: Occupant, *, yes: bool) -> None:
+
+    words = _words(there)
+    if not args.json or not yes:
+        print(f"{target.place} will be replaced: {words}.", file=sys.stderr)
+    if yes:
+        return
+    if args.action == "copy":
+        raise DatabaseNotEmptyError(
+            f"{target.place} is not empty",
+            why=f"it holds {words}",
+            remedy="name an empty database, or add --force if that is to be replaced",
+            key="database.postgresql.name",
+        )
+    if sys.stdin.isatty() and not args.json:
+        print("Replace it? [y/N] ", end="", file=sys.stderr, flush=True)
+        if sys.stdin.readline().strip().lower() in ("y", "yes"):
+            return
+        raise DatabaseNotEmptyError(f"{target.place} was left as it is", why="you did not say yes")
+    raise DatabaseNotEmptyError(
+        f"{target.place} was left as it is",
+        why=f"it is there already ({words}), and there is nobody to ask",
+        remedy="add --yes if it is to be replaced",
+    )
+
+
+def _words(there: Occupant) -> str:
+
+    parts = [f"{there.rows} rows", size(there.size)]
+    if there.revision is not None:
+        parts.append(f"schema version {there.revision}")
+    if there.owner is not None:
+        parts.append(f"of {there.owner}")
+    if there.fault:
+        parts.append(f"damaged ({cell(there.fault)})")
+    return ", ".join(parts)
+
+
+def _say_restored(
+    args: argparse.Namespace,
+    target: Operations,
+    source: Snapshot,
+    there: Occupant | None,
+    done: Restored,
+) -> None:
+    if args.json:
+        document = {
+            "place": target.place,
+            "source": source.place,
+            "revision": done.revision,
+            "replaced": None if there is None else there._asdict(),
+            "kept": None if done.kept is None else str(done.kept),
+            "tables": [one._asdict() for one in done.tables],
+        }
+        print(as_json(document))
+        return
+    rows = sum(one.rows for one in done.tables)
+    if args.action == "copy":
+        columns = ("table", "rows", "checksum")
+        print(table(columns, [[one.table, one.rows, one.checksum] for one in done.tables]))
+        print("\nCounts and checksums are the same on both sides.")
+    print(f"{target.place} holds {rows} rows of {source.place}, read back and compared.")
+    if source.revision != done.revision:
+        print(f"It was migrated from version {source.revision} to {done.revision}.")
+    if done.kept is not None:
+        print(f"What was there before: {done.kept}")
+
+
+def _describe_file(source: Snapshot) -> dict[str, Any]:
+    """The document about a backup that was verified."""
+
+    document: dict[str, Any] = {"file": source.place}
+    if isinstance(source, BackupFile):
+        document |= {
+            "made": instant(source.header.created),
+            "novacron": source.header.version,
+            "size": source.size,
+            "sha256": source.sha256,
+        }
+    return document | describe(source)
+
+
+ACTIONS = {
+    "status": show_status,
+    "migrate": migrate_schema,
+    "verify": verify_database,
+    "backup": back_up,
+    "restore": restore_backup,
+    "copy": copy_database,
+}

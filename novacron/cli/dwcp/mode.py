@@ -1,0 +1,104 @@
+"""``novacron mode``: which kind of network the node found itself in, and what it measured to say so."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from typing import Any
+
+from novacron.cli.client import add_node_options, client_for
+from novacron.cli.manual import Formatter, manual
+from novacron.cli.node.status import items_of
+from novacron.cli.output.progress import SHORT_ID, seconds, size
+from novacron.cli.output.tables import as_json, cell, table
+from novacron.cli.stored import Subparsers
+from novacron.config.options import add_configuration_options
+
+
+def register(subparsers: Subparsers) -> None:
+    """Add ``mode``."""
+    parser = subparsers.add_parser(
+        "mode",
+        help="the network mode, and the paths it comes from",
+        description="Show the node's network mode (datacenter, internet or hybrid), whether it was\n"
+        "measured, and why; then the path to each peer: round trip, jitter, loss, rate, the\n"
+        "scores of each mode. Where nothing was measured it says so, and gives no number.",
+        formatter_class=Formatter,
+        epilog=manual(
+            examples=[
+                ("novacron mode", "datacenter, internet or hybrid? Says who?"),
+                ("novacron mode --watch", "again each time a mode changes, until Ctrl-C"),
+                ("novacron mode --json | jq .mode", "for scripts"),
+            ]
+        ),
+    )
+    add_node_options(parser)
+    add_configuration_options(parser)
+    parser.set_defaults(run=show, history=True)
+
+
+def show(args: argparse.Namespace) -> int:
+    answer = client_for(args).get("mode")
+    args.essence = _essence(answer)
+    print(as_json(answer) if args.json else _shown(answer))
+    return 0
+
+
+def _essence(answer: Mapping[str, Any]) -> tuple[Any, ...]:
+    """What makes two answers different for who watches."""
+    paths = sorted((str(p.get("peer")), str(p.get("mode"))) for p in items_of(answer, "paths"))
+    return answer.get("mode"), answer.get("measured"), paths
+
+
+def _shown(answer: Mapping[str, Any]) -> str:
+    how = "forced" if answer.get("forced") else ""
+    if not answer.get("measured"):
+        how = f"{how}, unmeasured" if how else "unmeasured"
+    since = answer.get("seconds")
+    lines = [
+        f"{cell(answer.get('mode'))}{f' ({how})' if how else ''}"
+        + (f" for {seconds(since)}" if isinstance(since, int | float) else ""),
+        f"  {cell(answer.get('why'))}",
+    ]
+    paths = items_of(answer, "paths")
+    if not paths:
+        lines.append("\nno paths to other nodes")
+        return "\n".join(lines)
+    columns = ("peer", "mode", "round_trip", "minimum", "jitter", "loss", "marked", "rate", "samples", "datacenter", "internet", "hybrid")  # fmt: skip
+    least = ("samples", "minimum", "marked", "hybrid", "internet", "datacenter", "jitter")
+    lines += ["", table(columns, [_row(path) for path in paths], least=least), ""]
+    lines += [f"{_short(path)}: {cell(path.get('why'))}" for path in paths]
+    return "\n".join(lines)
+
+
+def _row(path: Mapping[str, Any]) -> list[Any]:
+    scores = path.get("scores") or {}
+    mode = "same host" if path.get("same_host") else path.get("mode") or "unmeasured"
+    return [
+        _short(path),
+        mode,
+        _time(path.get("round_trip_seconds")),
+        _time(path.get("round_trip_minimum_seconds")),
+        _time(path.get("jitter_seconds")),
+        _percent(path.get("loss")),
+        _percent(path.get("ce_share")) if path.get("ecn") else "no ECN",
+        f"{size(path['rate_bps'])}/s" if path.get("rate_bps") else None,
+        path.get("samples"),
+        *(_number(scores.get(name)) for name in ("datacenter", "internet", "hybrid")),
+    ]
+
+
+def _short(path: Mapping[str, Any]) -> str:
+    return cell(path.get("peer"))[:SHORT_ID]
+
+
+def _time(value: Any) -> str | None:
+    return f"{value * 1000:.3f} ms" if isinstance(value, int | float) else None
+
+
+def _percent(value: Any) -> str | None:
+    return f"{100 * value:.3g} %" if isinstance(value, int | float) else None
+
+
+def _number(value: Any) -> str | None:
+    return f"{value:.2f}" if isinstance(value, int | float) else None

@@ -1,0 +1,1 @@
+"""Commands about one node: its process, status, configuration, log, tasks and models."""

@@ -1,0 +1,187 @@
+"""``novacron ml``: the models that predict bandwidth and lifetimes."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from novacron.cli.actions import (
+    add_group,
+    add_node_action,
+    add_shared_options,
+    add_task_options,
+    part,
+)
+from novacron.cli.client import client_for
+from novacron.cli.output.tables import as_json, pairs, table
+from novacron.cli.stored import Subparsers
+from novacron.cli.task_progress import Task, Work
+
+
+def register(subparsers: Subparsers) -> None:
+    """Add ``ml`` and its actions."""
+    actions = add_group(
+        subparsers,
+        "ml",
+        "models that predict: list, show, train, promote, rollback",
+        "A node has two models: `bandwidth` predicts its links, `lifetimes` how long machines stay. Both\n"
+        "come trained, and can learn from what the node has seen. Without an action it lists.",
+        [
+            ("novacron ml", "which versions are in use"),
+            ("novacron ml train bandwidth --promote", "learn, and use it if it is better"),
+        ],
+    )
+    add_node_action(
+        actions,
+        "list",
+        list_models,
+        "list the models and their versions",
+        "List the versions of each model, and say which is in use.",
+        [("novacron ml list --node node-b", "those of another node")],
+    )
+    showing = add_node_action(
+        actions,
+        "show",
+        show,
+        "show a model's card, and how it does",
+        "Show what a version was trained on, its figures, and how the model does on this node.",
+        [("novacron ml show lifetimes", "the version in use")],
+    )
+    training = add_node_action(
+        actions,
+        "train",
+        train,
+        "train a new version",
+        "Learn from the first four fifths of what the node has seen, and judge on the rest. The same data\n"
+        "and seed give the same version. It is not used until it is promoted.",
+        [("novacron ml train bandwidth --traces /srv/traces", "from files on the node")],
+    )
+    promoting = add_node_action(
+        actions,
+        "promote",
+        promote,
+        "use a version from now on",
+        "Use a version at once, if its digest is right and it passes a test prediction.",
+        [("novacron ml promote bandwidth shipped", "the one that came with the release")],
+    )
+    back = add_node_action(
+        actions,
+        "rollback",
+        rollback,
+        "take back the last promotion",
+        "Use the version from before the last promotion. Given again, it goes further back.",
+        [("novacron ml rollback bandwidth", "as before")],
+    )
+    for parser in (showing, training, promoting, back):
+        parser.add_argument(
+            "model",
+            type=str.lower,
+            choices=("bandwidth", "lifetimes"),
+            metavar="MODEL",
+            help="bandwidth or lifetimes",
+        )
+    for parser, default in ((showing, "the one in use"), (promoting, "the newest")):
+        parser.add_argument(
+            "which", nargs="?", metavar="VERSION", help=f"a number, or shipped (default: {default})"
+        )
+    training.add_argument(
+        "--traces",
+        type=os.path.abspath,
+        metavar="PATH",
+        help="learn bandwidth from this file or directory on the node; takes the role admin",
+    )
+    training.add_argument(
+        "--seed", type=int, default=0, metavar="N", help="of the random numbers (default: 0)"
+    )
+    training.add_argument(
+        "--promote",
+        action="store_true",
+        help="use it if it beats the version in use and the simple rules",
+    )
+    add_task_options(training)
+    add_shared_options(actions)
+
+
+def list_models(args: argparse.Namespace) -> int:
+    answer = client_for(args).get("models")
+    if args.json:
+        print(as_json(answer))
+        return 0
+    rows = [
+        [
+            model["name"],
+            one["version"],
+            _state(model, one),
+            one["card"].get("date"),
+            str(one["card"].get("sha256", ""))[:12],
+        ]
+        for model in answer["models"]
+        for one in model["versions"]
+    ]
+    print(table(("model", "version", "state", "trained", "digest"), rows))
+    for model in answer["models"]:
+        if model["why"]:
+            print(f"\n{model['why']}")
+    return 0
+
+
+def _state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
+    if one["problem"]:
+        return "damaged"
+    return str(model["state"]) if one["version"] == model["version"] else "kept"
+
+
+def show(args: argparse.Namespace) -> int:
+    query = f"?version={part(args.which)}" if args.which else ""
+    model = client_for(args).get(f"models/{part(args.model)}{query}")
+    if args.json:
+        print(as_json(model))
+        return 0
+    used = [one for one in model["versions"] if one["version"] == model["version"]]
+    one = (used or model["versions"])[0]
+    shown = {"model": model["name"], "version": one["version"], "state": _state(model, one)}
+    if why := one["problem"] or model["why"]:
+        shown["why"] = why
+    shown |= one["card"]
+    if used and model["quality"]["samples"]:
+        shown["on this node"] = model["quality"]
+    print(pairs(shown))
+    return 0
+
+
+def train(args: argparse.Namespace) -> int:
+    path = f"models/{part(args.model)}/train"
+    body = {"seed": args.seed, "traces": args.traces, "promote": args.promote}
+    with Work(args) as work:
+        return work.carry_out([lambda client: client.post(path, body)], _trained)
+
+
+def _trained(task: Task) -> str:
+    result = task["result"]
+    name, version = result["model"], result["version"]
+    verdict = "beats" if result["better"] else "does not beat"
+    use = (
+        "it is in use" if result["promoted"] else f"`novacron ml promote {name} {version}` uses it"
+    )
+    return (
+        f"version {version} of {name} {verdict} the best so far on held-out data; {use}\n"
+        + pairs(result["figures"], 2)
+    )
+
+
+def promote(args: argparse.Namespace) -> int:
+    return _swap(args, "promote", {"version": args.which})
+
+
+def rollback(args: argparse.Namespace) -> int:
+    return _swap(args, "rollback", {})
+
+
+def _swap(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
+    model = client_for(args).post(f"models/{part(args.model)}/{action}", body)
+    print(
+        as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use"
+    )
+    return 0

@@ -1,0 +1,1 @@
+"""Tables, progress and errors as people read them."""

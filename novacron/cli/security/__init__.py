@@ -1,0 +1,1 @@
+"""Commands for tokens, roles, keys, certificates and the audit log."""

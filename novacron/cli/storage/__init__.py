@@ -1,0 +1,1 @@
+"""Commands for images, pools and replicas."""

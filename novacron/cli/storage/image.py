@@ -1,0 +1,195 @@
+"""``novacron image``: what virtual machines start from."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path, PurePath
+from typing import Any
+from urllib.parse import urlsplit
+
+from novacron.cli.actions import (
+    add_group,
+    add_node_action,
+    add_quiet_option,
+    add_shared_options,
+    add_task_options,
+    part,
+)
+from novacron.cli.client import client_for
+from novacron.cli.output.failure import print_error
+from novacron.cli.output.progress import size
+from novacron.cli.output.tables import as_json, cell, pairs, table
+from novacron.cli.storage.upload import upload_image
+from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.task_progress import FAILED, Task, Work
+from novacron.cli.vm.arguments import name, read_file
+from novacron.cli.vm.show import readable
+from novacron.errors import ApiError
+
+
+def register(subparsers: Subparsers) -> None:
+    """Add ``image`` and its actions."""
+    actions = add_group(
+        subparsers,
+        "image",
+        "disk images and installation media",
+        "Bring disk images, installation media and kernels to the node of this host, and look after\n"
+        "them. Without an action it lists.",
+        [
+            (
+                "novacron image import debian-12.qcow2",
+                "then: novacron vm create web --image debian-12",
+            ),
+            ("novacron image", "what there is"),
+        ],
+    )
+    bring = add_node_action(
+        actions,
+        "import",
+        import_image,
+        "bring an image to the node",
+        "Bring a disk image (qcow2 or raw) or an installation medium (ISO) to the node: a file of this\n"
+        "machine, or a URL that the node fetches. It is checked before it is there.",
+        [
+            ("novacron image import debian-12.qcow2", "a file; the image is called debian-12"),
+            (
+                "novacron image import https://images.example.org/debian-12.qcow2 --sha256 9f2b…",
+                "the node fetches it, and keeps it if the hash is right",
+            ),
+        ],
+    )
+    bring.add_argument("source", metavar="FILE|URL", help="file of this machine, or http(s) URL")
+    bring.add_argument("--name", type=name, metavar="NAME", help="its name (default: the file's)")
+    bring.add_argument(
+        "--sha256",
+        metavar="HASH|FILE",
+        help="refuse it if its SHA-256 is another; FILE: the SHA256SUMS that came with it",
+    )
+    bring.add_argument(
+        "--pool", metavar="POOL", help="where it is kept; `novacron pool` lists them"
+    )
+    bring.add_argument(
+        "--kind",
+        choices=("disk", "iso", "boot"),
+        help="what it is, where its content does not say (boot: a kernel or initrd)",
+    )
+    add_task_options(bring)
+
+    add_node_action(
+        actions,
+        "list",
+        list_images,
+        "list the images",
+        "List the images of the node, and which machines use them.",
+        [("novacron image list --json | jq -r '.images[].name'", "for scripts")],
+    )
+    show = add_node_action(
+        actions,
+        "show",
+        show_image,
+        "show everything about an image",
+        "Show everything the node knows about an image.",
+        [("novacron image show debian-12", "also where it came from, and its hash")],
+    )
+    show.add_argument("name", metavar="IMAGE", help="its name or id")
+
+    delete = add_node_action(
+        actions,
+        "delete",
+        delete_images,
+        "delete images",
+        "Delete images. One that a machine uses is refused.",
+        [("novacron image delete debian-11", "free its space")],
+    )
+    delete.add_argument("names", nargs="+", metavar="IMAGE", help="their names or ids")
+    add_quiet_option(delete)
+    add_shared_options(actions)
+
+
+def import_image(args: argparse.Namespace) -> int:
+    from novacron.vm.storage.images import name_of, read_sha256
+
+    options = {"name": args.name, "pool": args.pool, "kind": args.kind}
+    given = {option: value for option, value in options.items() if value}
+    if args.sha256:
+        sums = Path(args.sha256).expanduser()
+        text = (
+            read_file(sums, "the sums").decode(errors="replace") if sums.is_file() else args.sha256
+        )
+        given["sha256"] = read_sha256(text, PurePath(urlsplit(args.source).path).name)
+    with Work(args) as work:
+        said = partial(_imported, work)
+        if re.match(r"https?://", args.source, re.IGNORECASE):
+            body = {"url": args.source, **given}
+            return work.carry_out([lambda client: client.post("images", body)], said)
+        if "://" in args.source:
+            raise ArgumentError(
+                f"cannot import {args.source}",
+                why="the node fetches from http:// and https:// alone",
+                remedy="download it, then import the file",
+            )
+        given.setdefault("name", name_of(args.source))
+        task = upload_image(work, given, args.source)
+        return work.carry_out([lambda client: {"task": task}], said)
+
+
+def _imported(work: Work, task: Task) -> str:
+    image = work.client.get(f"images/{part(task['subject'])}", "")
+    shown = cell(image["name"])
+    use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
+    return (
+        f"{shown} is there, {size(image['size_bytes'])}; "
+        f"`novacron vm create NAME {use[image['kind']]}` starts a machine from it"
+    )
+
+
+_COLUMNS = ("name", "kind", "size", "file", "pool", "used by")
+
+
+def list_images(args: argparse.Namespace) -> int:
+    answer = client_for(args).get("images")
+    if args.json:
+        print(as_json(answer))
+    elif images := answer["images"]:
+        print(table(_COLUMNS, [_row(image) for image in images], least=("file", "pool")))
+    else:
+        print("no images; `novacron image import FILE` brings one")
+    return 0
+
+
+def _row(image: Mapping[str, Any]) -> list[Any]:
+    users = image["used_by"]
+    more = f" and {len(users) - 3} more" if len(users) > 3 else ""
+    return [
+        image["name"],
+        image["kind"],
+        size(image["size_bytes"]),
+        size(image["file_bytes"]),
+        image["pool"],
+        ", ".join(users[:3]) + more if users else None,
+    ]
+
+
+def show_image(args: argparse.Namespace) -> int:
+    image = client_for(args).get(f"images/{part(args.name)}", "")
+    print(as_json(image) if args.json else pairs(readable(image)))
+    return 0
+
+
+def delete_images(args: argparse.Namespace) -> int:
+    client = client_for(args)
+    deleted = []
+    for image in args.names:
+        try:
+            deleted.append(client.delete(f"images/{part(image)}")["deleted"])
+        except ApiError as error:
+            print_error(error)
+        else:
+            if not args.quiet and not args.json:
+                print(f"{cell(image)} is deleted")
+    if args.json:
+        print(as_json({"deleted": deleted}))
+    return 0 if len(deleted) == len(args.names) else FAILED

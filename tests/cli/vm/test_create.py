@@ -1,0 +1,230 @@
+"""``novacron vm create``, ``clone``, ``edit`` and ``rename``."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from novacron.data_directory import DataDirectory
+from tests.cli.conftest import Answers
+from tests.cli.test_node import at
+from tests.cli.vm.stand_in import TASK, VM, ends, image_view, port, vm_view
+from tests.cli.vm.test_arguments import KEY
+
+Run = Callable[..., tuple[int, str, str]]
+
+VMS = "/api/v1/vms"
+
+
+def posted(rest: Answers) -> Any:
+    [(path, body)] = rest.posted
+    assert path == VMS
+    return body
+
+
+def test_the_line_of_the_guide_works_as_typed(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "id.pub").write_text(KEY)
+    ends(rest, VMS)
+    rest.by_path[f"{VMS}/web"] = (200, vm_view(publish=[port(8080, 80)]))
+    line = (
+        "vm create web --image debian-12 --cpus 2 --memory 2G --disk 20G --ssh-key ~/id.pub "
+        "--publish 8080:80"
+    )
+    status, out, err = run(*line.split(), *at(node))
+    assert (status, err) == (0, "")
+    assert out == "web runs at 127.0.0.1:8080 -> 80; `novacron vm console web` shows it\n"
+    assert posted(rest) == {
+        "name": "web",
+        "image": "debian-12",
+        "cpus": 2,
+        "memory_bytes": 2 * 1024**3,
+        "disk_bytes": 20 * 1024**3,
+        "ssh_keys": [KEY],
+        "publish": [port(8080, 80)],
+        "start": True,
+    }
+
+
+def test_every_option_has_its_field(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
+) -> None:
+    (tmp_path / "data").write_text("#cloud-config\nmanage_etc_hosts: true\n")
+    ends(rest, VMS)
+    rest.by_path[f"{VMS}/web"] = (200, vm_view(state="stopped"))
+    line = (
+        "vm create web --image i --pool fast --bridge br0 --uefi --display vnc --restart no "
+        "--autostart always --after db --after dns --ready tcp:80 --no-start --publish 1:1,2:2 "
+        f"--publish 3:3/udp --user-data {tmp_path}/data"
+    )
+    status, out, _ = run(*line.split(), *at(node))
+    assert (status, out) == (0, "web is created; `novacron vm start web` starts it\n")
+    assert posted(rest) == {
+        "name": "web",
+        "image": "i",
+        "pool": "fast",
+        "bridge": "br0",
+        "firmware": "uefi",
+        "display": "vnc",
+        "restart": "no",
+        "autostart": "always",
+        "after": ["db", "dns"],
+        "ready": "tcp:80",
+        "start": False,
+        "publish": [port(1, 1), port(2, 2), port(3, 3, protocol="udp")],
+        "user_data": "#cloud-config\nmanage_etc_hosts: true\n",
+        "ssh_keys": [],
+    }
+
+
+def test_a_kernel_is_sent_unless_the_node_has_it(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
+) -> None:
+    kernel, initrd = tmp_path / "vmlinuz", tmp_path / "initrd.img"
+    kernel.write_bytes(b"k" * 3_000_000)
+    initrd.write_bytes(b"initrd")
+    known, new = (hashlib.sha256(file.read_bytes()).hexdigest() for file in (initrd, kernel))
+    rest.by_path[f"/api/v1/images?sha256={known}"] = (200, {"images": [image_view(kind="boot")]})
+    rest.by_path[f"/api/v1/images?sha256={new}"] = (200, {"images": []})
+    ends(rest, "/api/v1/images/upload")
+    ends(rest, VMS)
+    rest.by_path[f"{VMS}/web"] = (200, vm_view())
+    options = ["--kernel", str(kernel), "--initrd", str(initrd), "--append", "console=ttyS0"]
+    status, _, err = run("vm", "create", "web", *options, *at(node))
+    assert (status, err) == (0, "")
+    [(_, query, content)] = rest.uploaded
+    assert content == kernel.read_bytes()
+    assert query == {
+        "name": f"vmlinuz-{new[:8]}",
+        "kind": "boot",
+        "sha256": new,
+        "file": "vmlinuz",
+        "size": "3000000",
+    }
+    body = posted(rest)
+    assert body["kernel"] == f"vmlinuz-{new[:8]}"
+    assert body["initrd"] == image_view()["id"]
+
+
+def test_an_installation_gets_a_disk_and_an_image_may_be_named(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    ends(rest, VMS)
+    rest.by_path[f"{VMS}/web"] = (200, vm_view(display="vnc"))
+    _, out, _ = run("vm", "create", "box", "--iso", "debian-12-netinst", *at(node))
+    assert out == "web runs; `novacron vm screen web` shows it\n"
+    body = posted(rest)
+    assert (body["iso"], body["disk_bytes"]) == ("debian-12-netinst", 20 * 1024**3)
+    rest.posted.clear()
+    run("vm", "create", "box", "--iso", "debian-12-netinst", "--disk", "none", *at(node))
+    assert "disk_bytes" not in posted(rest)
+
+
+def test_a_file_that_is_not_there_is_no_name_of_an_image(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    for file in ("./gone", "gone.iso"):
+        status, _, err = run("vm", "create", "box", "--iso", file, *at(node))
+        assert status == 1
+        assert f"cannot use {file}" in err
+        assert "there is no such file" in err
+    assert rest.posted == []
+
+
+@pytest.mark.parametrize(
+    ("options", "hint"),
+    [
+        ([], "--image (`novacron image` lists them)"),
+        (["--disk", "1G", "--append", "x"], "--kernel"),
+    ],
+)
+def test_a_machine_that_could_not_start_is_not_asked_for(
+    run: Run, node: DataDirectory, rest: Answers, options: list[str], hint: str
+) -> None:
+    status, _, err = run("vm", "create", "web", *options, *at(node))
+    assert status == 1
+    assert hint in err
+    assert rest.posted == []
+
+
+def test_what_the_node_refuses_is_said_in_its_words(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rest.by_path[VMS] = (
+        409,
+        {"detail": "cannot create web: port 8080 is in use by nginx", "remedy": "publish another"},
+    )
+    status, out, err = run("vm", "create", "web", "--image", "i", *at(node))
+    assert (status, out) == (1, "")
+    assert err.splitlines() == [
+        "novacron: cannot create web",
+        "  why: port 8080 is in use by nginx",
+        "  do:  publish another",
+    ]
+
+
+def test_a_task_that_fails_says_why(run: Run, node: DataDirectory, rest: Answers) -> None:
+    error = {"what": "cannot start web", "why": "no QEMU", "remedy": "apt install it", "code": "x"}
+    ends(rest, VMS, state="failed", error=error)
+    status, out, err = run("vm", "create", "web", "--image", "i", *at(node))
+    assert (status, out) == (1, "")
+    assert err == "novacron: cannot start web\n  why: no QEMU\n  do:  apt install it\n"
+    status, out, err = run("vm", "create", "web", "--image", "i", "--json", *at(node))
+    assert (status, err) == (1, "")
+    assert json.loads(out)["error"] == error
+
+
+def test_nobody_has_to_wait(run: Run, node: DataDirectory, rest: Answers) -> None:
+    ends(rest, VMS)
+    assert run("vm", "create", "web", "--image", "i", "--no-wait", *at(node)) == (
+        0,
+        f"{TASK}\n",
+        "",
+    )
+    assert [path for path, _ in rest.asked] == []
+
+
+def test_an_interruption_leaves_the_task_alone_and_says_how_to_end_it(
+    run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*args: object) -> None:
+        raise KeyboardInterrupt
+
+    ends(rest, VMS)
+    monkeypatch.setattr("novacron.cli.follower.Follower.get", interrupt)
+    status, out, err = run("vm", "create", "web", "--image", "i", *at(node))
+    assert (status, out) == (130, "")
+    assert "still running as task 7a7a1234" in err
+    assert "`novacron task cancel 7a7a1234` ends it" in err
+    assert len(rest.posted) == 1
+
+
+def test_a_clone_and_a_new_name(run: Run, node: DataDirectory, rest: Answers) -> None:
+    ends(rest, f"{VMS}/web/clone", subject="web-2")
+    rest.by_path[f"{VMS}/web-2"] = (200, vm_view("web-2"))
+    line = ["vm", "clone", "web", "web-2", "--snapshot", "before", "--start"]
+    status, out, _ = run(*line, *at(node))
+    assert (status, out) == (0, "web-2 runs; `novacron vm console web-2` shows it\n")
+    assert rest.posted[0][1] == {"name": "web-2", "snapshot": "before", "start": True}
+    rest.by_path[f"{VMS}/web"] = (200, vm_view("old") | {"restart_needed": False})
+    assert run("vm", "rename", "web", "old", *at(node)) == (0, "web is now old\n", "")
+    assert rest.patched == [(f"{VMS}/web", {"name": "old"})]
+
+
+def test_only_what_is_given_is_changed(run: Run, node: DataDirectory, rest: Answers) -> None:
+    rest.by_path[f"{VMS}/web"] = (200, vm_view() | {"restart_needed": True})
+    status, out, _ = run("vm", "edit", "web", "--memory", "4G", "--publish", "none", *at(node))
+    assert status == 0
+    assert out == "web is changed; `novacron vm restart web` brings it into effect\n"
+    assert rest.patched == [(f"{VMS}/web", {"memory_bytes": 4 * 1024**3, "publish": []})]
+    status, _, err = run("vm", "edit", "web", *at(node))
+    assert status == 1
+    assert "novacron vm edit --help" in err
+    assert VM
