@@ -90,6 +90,8 @@ struct nc_amst_link_options {
 
 /* In nc_amst_link_options.codecs: both sides take deltas. */
 #define NC_AMST_DELTA (1u << 8)
+/* There too: byte streams, which carry guests, are encrypted even where `encrypt` is 0. */
+#define NC_AMST_SEALED (1u << 9)
 
 int nc_amst_link_open(struct nc_amst *engine, const struct nc_amst_link_options *options,
                       struct nc_amst_link **ret_link, struct nc_err *err);

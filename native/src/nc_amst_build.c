@@ -120,14 +120,9 @@ bool nc_stream_next_frame(struct nc_stream *stream)
     uint64_t wake_ns;
     enum nc_idle why;
     size_t count;
-    struct nc_err err;
 
     if (stream->state == NC_AMST_STREAM_GREETING)
         return false;
-    if (nc_stream_rekey(stream, &err) != NC_ERR_OK) {
-        nc_stream_break(stream, NC_ERR_SYSTEM, EIO);
-        return false;
-    }
     (void)pthread_mutex_lock(&link->lock);
     count = stream->ack_count < NC_ACKS_FRAME ? stream->ack_count : NC_ACKS_FRAME;
     if (count > 0) {

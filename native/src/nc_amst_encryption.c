@@ -40,13 +40,13 @@ int nc_stream_keys(struct nc_stream *stream, struct nc_err *err)
 }
 
 /* A key serves for so many frames and bytes, far below what AES-GCM bears; then comes the next. */
-int nc_stream_rekey(struct nc_stream *stream, struct nc_err *err)
+static int rekey(struct nc_stream *stream, struct nc_err *err)
 {
     struct nc_aead *aead;
     int code;
 
-    if (stream->link->options.encrypt == 0 || (stream->sending.sequence < NC_FRAME_EPOCH_FRAMES &&
-                                               stream->sending.bytes < NC_FRAME_EPOCH_BYTES))
+    if (stream->sending.sequence < NC_FRAME_EPOCH_FRAMES &&
+        stream->sending.bytes < NC_FRAME_EPOCH_BYTES)
         return NC_ERR_OK;
     code = open_key(stream, true, stream->sending.epoch + 1, &aead, err);
     if (code != NC_ERR_OK)
@@ -61,19 +61,34 @@ int nc_stream_rekey(struct nc_stream *stream, struct nc_err *err)
 
 /* --- Frames --- */
 
+bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *frame)
+{
+    const struct nc_amst_link_options *options = &stream->link->options;
+
+    return options->encrypt != 0 ||
+           ((options->codecs & NC_AMST_SEALED) != 0 &&
+            (frame->type == NC_FRAME_SEGMENT || frame->type == NC_FRAME_END));
+}
+
 int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area,
                    const uint8_t *content, size_t size, const uint8_t *tail, size_t tail_size)
 {
     struct nc_direction *sending = &stream->sending;
     size_t total = NC_FRAME_HEADER_BYTES + size + tail_size;
     uint8_t *payload = area + NC_FRAME_HEADER_BYTES;
+    bool encrypts = nc_stream_encrypts(stream, frame);
+    struct nc_err err;
 
+    if (encrypts && rekey(stream, &err) != NC_ERR_OK) {
+        nc_stream_break(stream, NC_ERR_SYSTEM, EIO);
+        return NC_ERR_SYSTEM;
+    }
     frame->stream = stream->id;
     frame->epoch = sending->epoch;
     frame->sequence = sending->sequence;
     frame->wire_size = (uint32_t)(size + tail_size);
     nc_frame_write(frame, stream->link->seed, area);
-    if (stream->link->options.encrypt != 0) {
+    if (encrypts) {
         if (nc_aead_seal_with(sending->aead, frame->sequence, area, NC_FRAME_HEADER_BYTES, content,
                               size, tail, tail_size, payload, payload + size + tail_size,
                               NULL) != NC_ERR_OK) {
@@ -108,7 +123,7 @@ int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *p
     struct nc_aead *aead = receiving->aead;
     struct nc_err err;
 
-    if (stream->link->options.encrypt == 0) {
+    if (!nc_stream_encrypts(stream, frame)) {
         if (nc_frame_trailer_bytes(frame, 0) != 0 &&
             get32(payload + frame->wire_size) !=
                 nc_crc32(stream->link->seed, payload, frame->wire_size))

@@ -373,7 +373,7 @@ int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uin
                              struct nc_err *err);
 int nc_stream_keys(struct nc_stream *stream, struct nc_err *err);
 /* Takes the next sending key where this one has served its time. */
-int nc_stream_rekey(struct nc_stream *stream, struct nc_err *err);
+bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *frame);
 
 /* transports; own thread only. Send what stream->out holds: 1 all gone, 0 blocked, -1 broken. */
 int nc_tcp_send(struct nc_stream *stream);

@@ -115,24 +115,25 @@ int nc_stream_expect(struct nc_stream *stream)
     struct nc_incoming *in = &stream->in;
     const struct nc_direction *receiving = &stream->receiving;
     bool greeting = stream->state == NC_AMST_STREAM_GREETING;
+    bool encrypted;
     struct nc_err err;
 
     if (nc_frame_read(in->header, stream->link->seed, stream->link->options.max_chunk, &in->frame,
                       &err) != NC_ERR_OK)
         return bad(stream, NC_ERR_PROTOCOL);
-    in->want =
-        in->frame.wire_size + nc_frame_trailer_bytes(&in->frame, stream->link->options.encrypt);
+    encrypted = nc_stream_encrypts(stream, &in->frame);
+    in->want = in->frame.wire_size + nc_frame_trailer_bytes(&in->frame, encrypted);
     if (greeting != (in->frame.type == NC_FRAME_HELLO_ACK || in->frame.type == NC_FRAME_HELLO) ||
         (in->frame.type == NC_FRAME_HELLO) != awaits_hello(stream) ||
         in->frame.stream != stream->id)
         return bad(stream, NC_ERR_PROTOCOL);
     /* The limits of a key hold for both ends: a sender that goes on with one is refused. */
     if (in->frame.epoch == receiving->epoch && in->frame.sequence == receiving->sequence &&
-        (stream->link->options.encrypt == 0 ||
+        (!encrypted ||
          (receiving->sequence < NC_FRAME_EPOCH_FRAMES && receiving->bytes < NC_FRAME_EPOCH_BYTES)))
         return NC_ERR_OK;
-    if (stream->link->options.encrypt != 0 && in->frame.epoch == receiving->epoch + 1 &&
-        in->frame.sequence == 0 && receiving->sequence > 0)
+    if (encrypted && in->frame.epoch == receiving->epoch + 1 && in->frame.sequence == 0 &&
+        receiving->sequence > 0)
         return NC_ERR_OK;
     return bad(stream, NC_ERR_PROTOCOL);
 }

@@ -33,16 +33,20 @@ struct engines {
     struct sockaddr_in address;
 };
 
+/* A value of `encrypt`. */
+#define BYTE_STREAMS_ONLY 2
+
 static inline void open_end(struct end *end, int initiator, int encrypt, uint32_t threads)
 {
     struct nc_amst_options options = {.threads = threads};
-    struct nc_amst_link_options link = {.tag = 7,
-                                        .initiator = initiator,
-                                        .encrypt = encrypt,
-                                        .max_chunk = 1024 * 1024,
-                                        .send_window = 16u * 1024 * 1024,
-                                        .receive_window = 16u * 1024 * 1024,
-                                        .codecs = NC_AMST_DELTA};
+    struct nc_amst_link_options link = {
+        .tag = 7,
+        .initiator = initiator,
+        .encrypt = encrypt == 1,
+        .max_chunk = 1024 * 1024,
+        .send_window = 16u * 1024 * 1024,
+        .receive_window = 16u * 1024 * 1024,
+        .codecs = NC_AMST_DELTA | (encrypt == BYTE_STREAMS_ONLY ? NC_AMST_SEALED : 0)};
     struct nc_err err;
 
     memset(end, 0, sizeof *end);

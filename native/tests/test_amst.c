@@ -201,7 +201,7 @@ static void pipe_through(int encrypt, size_t size, unsigned streams)
 }
 
 /* More frames than one key may serve for, in the smallest chunks. */
-static void change_keys(void)
+static void change_keys(int encrypt)
 {
     struct engines pair;
     size_t size = (NC_FRAME_EPOCH_FRAMES + 3000u) * (size_t)4096;
@@ -217,13 +217,14 @@ static void change_keys(void)
         .number = 1, .fd = -1, .memory = from, .size = size, .chunk = 4096};
 
     fill(from, size, 21);
-    open_engines(&pair, 1, 1);
+    open_engines(&pair, encrypt, 1);
     (void)add_stream(&pair, 1);
     CHECK(nc_amst_receive(pair.b.link, &target, &received, &err) == NC_ERR_OK);
     CHECK(nc_amst_send(pair.a.link, &source, &sent, &err) == NC_ERR_OK);
     CHECK(await(&pair.b, NC_AMST_OBJECT_DONE, 1));
     CHECK(await(&pair.a, NC_AMST_OBJECT_DONE, 1));
     CHECK(memcmp(from, to, size) == 0);
+    pump(&pair, 300000);
     nc_amst_link_info(pair.a.link, &info);
     CHECK(info.rekeys == 1);
     CHECK(pair.a.seen[NC_AMST_STREAM_LOST] == 0);
@@ -288,7 +289,10 @@ int main(void)
         pipe_through(encrypt, 20u * 1024 * 1024 + 3, 4);
     }
     refuse_what_cannot_be_written();
-    change_keys();
+    change_keys(1);
+#ifndef __SANITIZE_THREAD__ /* the threads do the same as above, and it takes many seconds */
+    change_keys(BYTE_STREAMS_ONLY);
+#endif
     greet_in_any_order_and_once();
     return CHECK_RESULT;
 }

@@ -32,7 +32,7 @@ class AmstSettings(Section):
     )
     encryption: Literal["on", "off"] = Field(
         "on",
-        description="off sends payload in the clear, still with checksums. Needs dwcp.mode datacenter, and the same on the other node.",
+        description="off sends files in the clear, still with checksums; VMs stay encrypted. Needs dwcp.mode datacenter, and the same on the other node.",
     )
     rdma: Literal["auto", "off"] = Field(
         "auto", description="auto: RDMA where both nodes have a device that works, TCP elsewhere."

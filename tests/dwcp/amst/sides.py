@@ -31,6 +31,8 @@ class Relay:
     def __init__(self, nursery: trio.Nursery, port: int) -> None:
         self.refuses = False
         self.accepted = 0
+        self.heard = bytearray()
+        """The first bytes on the wire."""
         self.port = 0
         self._nursery = nursery
         self._to = port
@@ -63,17 +65,18 @@ class Relay:
                     await trio.open_tcp_stream("127.0.0.1", self._to) as far,
                     trio.open_nursery() as nursery,
                 ):
-                    nursery.start_soon(_copy, near, far, nursery.cancel_scope)
-                    nursery.start_soon(_copy, far, near, nursery.cancel_scope)
+                    nursery.start_soon(_copy, near, far, nursery.cancel_scope, self.heard)
+                    nursery.start_soon(_copy, far, near, nursery.cancel_scope, self.heard)
             finally:
                 self._scopes.discard(scope)
 
 
 async def _copy(
-    source: trio.SocketStream, sink: trio.SocketStream, scope: trio.CancelScope
+    source: trio.SocketStream, sink: trio.SocketStream, scope: trio.CancelScope, heard: bytearray
 ) -> None:
     try:
         async for data in source:
+            heard += data[: CHUNK - len(heard)]
             await sink.send_all(data)
     except trio.BrokenResourceError:
         pass

@@ -173,6 +173,8 @@ class NativeEngine:
         options.codecs = sum(1 << number for number, name in enumerate(CODECS) if name in codecs)
         if "delta" in codecs:
             options.codecs |= c.lib.NC_AMST_DELTA
+        if "sealed" in codecs:
+            options.codecs |= c.lib.NC_AMST_SEALED
         c.ffi.memmove(options.id, link_id, 16)
         c.ffi.memmove(options.context, context, 32)
         c.ffi.memmove(options.secret, secret, 32)

@@ -120,7 +120,8 @@ class Links:
             max_streams=settings.streams_max,
             chunk_bytes=settings.chunk_bytes,
             window_bytes=settings.window_bytes,
-            codecs=codecs,
+            # Guests travel in byte streams, which stay encrypted where files do not.
+            codecs=codecs if settings.encryption == "on" else (*codecs, "sealed"),
         )
         self._by_peer: dict[str, LinkEntry] = {}
         self._by_id: dict[bytes, LinkEntry] = {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -184,6 +185,32 @@ async def test_encryption_is_left_out_only_where_both_may(
         (shown,) = a.links.statistics()
         assert shown["encrypted"] is encrypted
         assert bool(shown["why"]) is encrypted
+
+
+@pytest.mark.parametrize("older", [None, 0, 1])
+async def test_byte_streams_stay_encrypted_where_files_are_not(make_side, older):
+    both = a, b = [make_side(number, "datacenter", encryption="off") for number in (1, 2)]
+    page = b"a page of a guest's memory"
+    async with sides(a, b):
+        if older is not None:
+            links = both[older].links
+            links._abilities = links._abilities._replace(codecs=("raw",))
+        link = await a.links.link_to(b.node.address)
+        other = await until(lambda: peer_link(b))
+        (writer, source), (sink, reader) = socket.socketpair(), socket.socketpair()
+        with writer, source, sink, reader:
+            writer.sendall(page)
+            writer.shutdown(socket.SHUT_WR)
+            ends = (
+                other.receive_pipe(99, sink.fileno(), window_bytes=1 << 20),
+                link.send_pipe(99, source.fileno(), chunk_bytes=65536, window_bytes=1 << 20),
+            )
+            for end in ends:
+                await end.wait()
+                await end.aclose()
+            assert reader.recv(100) == page
+        assert (page in b.relay.heard) is (older is not None)
+        await move(link, other, 1_000_000)
 
 
 @pytest.mark.parametrize("asking", ["old", "new"])
