@@ -404,8 +404,8 @@ dwcp:
     # cannot. v3: version 1 with nobody. v1: only version 1.
     # Accepts one of auto, v3, v1.
     protocol: auto
-    # off sends payload in the clear, still with checksums. Needs dwcp.mode datacenter, and the
-    # same on the other node.
+    # off sends files in the clear, still with checksums; VMs stay encrypted. Needs dwcp.mode
+    # datacenter, and the same on the other node.
     # Accepts one of on, off.
     encryption: "on"
     # auto: RDMA where both nodes have a device that works, TCP elsewhere.

@@ -372,7 +372,7 @@ int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame);
 int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
                              struct nc_err *err);
 int nc_stream_keys(struct nc_stream *stream, struct nc_err *err);
-/* Takes the next sending key where this one has served its time. */
+/* Whether a frame of this type is encrypted on the link. */
 bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *frame);
 
 /* transports; own thread only. Send what stream->out holds: 1 all gone, 0 blocked, -1 broken. */

@@ -1,3 +1,4 @@
+/* Turns each page into an instruction: zero, found in an image, a difference, or whole. */
 #include "nc_pages_coder.h"
 
 #include <stdlib.h>

@@ -1,3 +1,5 @@
+/* Compresses batches of instructions with the codec that suits the link, and writes them in order.
+ */
 #include "nc_pages_coder.h"
 
 #include <linux/sockios.h>

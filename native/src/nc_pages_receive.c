@@ -1,3 +1,4 @@
+/* Decodes batches of instructions into the memory of the waiting guest. */
 #include "nc_pages_images.h"
 
 #include <stdlib.h>

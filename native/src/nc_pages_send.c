@@ -1,3 +1,5 @@
+/* Parses QEMU's migration stream and gives its pages to nc_pages_coder.c. The link encrypts the
+ * result later, in nc_amst_encryption.c. */
 #include "nc_pages_coder.h"
 
 #include <stdlib.h>

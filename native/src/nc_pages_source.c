@@ -1,3 +1,4 @@
+/* Reads pages from an image at the destination, and checks each against the sender's tag. */
 #include "nc_pages_images.h"
 
 #include <stdlib.h>

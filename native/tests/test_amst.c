@@ -212,9 +212,9 @@ static void change_keys(int encrypt)
     struct nc_amst_link_info info;
     struct nc_err err = {0};
     struct nc_amst_target target = {
-        .number = 1, .fd = -1, .memory = to, .size = size, .chunk = 4096};
+        .number = 5, .fd = -1, .memory = to, .size = size, .chunk = 4096};
     struct nc_amst_source source = {
-        .number = 1, .fd = -1, .memory = from, .size = size, .chunk = 4096};
+        .number = 5, .fd = -1, .memory = from, .size = size, .chunk = 4096};
 
     fill(from, size, 21);
     open_engines(&pair, encrypt, 1);

@@ -1,4 +1,5 @@
-"""Starts virtual machines (:meth:`Hypervisor.start` launches QEMU), and finds those that run."""
+"""Starts virtual machines (:meth:`Hypervisor.start` launches QEMU), and finds those that run.
+Its caller, ``Power`` in :mod:`novacron.orchestration.machines.power`, checks capacity and supervises."""
 
 from __future__ import annotations
 

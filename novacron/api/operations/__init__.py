@@ -6,7 +6,8 @@ To add an operation:
    examples. A new module's group goes into ``_GROUPS`` below.
 2. Declare the request in ``requests.py`` (about machines: ``novacron/orchestration/requests.py``) and
    the answer in ``answers/``.
-3. If its action is new, give it a role in ``novacron/security/access/policy.py``.
+3. If its action is new, give it a role in ``novacron/security/access/policy.py``, with
+   ``changes=True`` unless the method is GET.
 4. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
 
 Every boot imports this package, so it imports no Pydantic records.

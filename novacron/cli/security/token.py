@@ -191,7 +191,8 @@ def create_token(args: argparse.Namespace) -> int:
     resources = list(check_patterns(args.resource or EVERYTHING))
     about = {"name": args.name, "role": args.role, "resources": resources}
     # A token that cannot be recorded, or written down for its holder, is not left valid.
-    with _output(args.output) as write, contextlib.ExitStack() as undo:
+    with contextlib.ExitStack() as undo, contextlib.ExitStack() as output:
+        write = output.enter_context(_output(args.output))
         if args.cluster:
             client, wanted = client_for(args), {**about, "ttl": args.ttl, "scope": "cluster"}
             created = client.post("tokens", wanted, "make the token")
@@ -213,6 +214,7 @@ def create_token(args: argparse.Namespace) -> int:
             undo.callback(tokens.revoke_blocking, id)
             node.record("token.create", f"token:{id}", **about)
         write(secret)
+        output.close()
         undo.pop_all()
     for warning in () if args.json else about.get("warnings", ()):
         print(f"novacron: {warning}", file=sys.stderr)

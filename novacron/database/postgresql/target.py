@@ -67,6 +67,8 @@ def parse_endpoint(text: str) -> Endpoint:
     # Also where an IPv6 address has no brackets, the last colon is the port's.
     written = f"[{host}]:{port}" if ":" in host and "[" not in host else text
     try:
+        if text.startswith("/") and ("[" in text or "]" in text):
+            return Endpoint(host, int(port)) if host else Endpoint(text, DEFAULT_PORT)
         return Endpoint(*split_address(written, default_port=DEFAULT_PORT))
     except ValueError as error:
         raise DatabaseInvalidError(

@@ -56,7 +56,11 @@ def explained(path: Path) -> Iterator[None]:
     except (sqlite3.Error, UnicodeDecodeError) as error:
         mapped = map_error(error, path)
         if is_damage_at_open(error) and not isinstance(mapped, DatabaseCorruptError):
-            mapped = damaged(path, f"SQLite says “{error}”")
+            mapped = DatabaseCorruptError(
+                f"the database {path} is damaged",
+                why=f"SQLite says “{error}”",
+                remedy="see the runbook database-corrupt",
+            )
         raise mapped from error
 
 

@@ -1,4 +1,4 @@
-"""The QEMU processes of this host, as the kernel knows them.
+"""Finds and observes the QEMU processes of this host; ``launcher`` starts them.
 
 A process is named by its pid and its start time together: pids are used again. No pid file is read
 or written, because one can lie.

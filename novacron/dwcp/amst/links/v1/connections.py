@@ -108,6 +108,8 @@ class V1Connections:
             return "bad_proof"
         self._awaited.pop(supervisor.agreement.link_id, None)
         await stream.send_all(WELCOME)
+        if supervisor.over:  # It ended during the check, and would never close the link.
+            return "unknown_link"
         supervisor.open(stream, said[size:])
         return ""
 
