@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import os
 import signal
@@ -86,7 +87,8 @@ def _say(**words: Any) -> None:
 def main() -> None:
     # If the node is killed, the next word to it ends this process.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    os.nice(5)
+    with contextlib.suppress(PermissionError):  # A system call filter may forbid it.
+        os.nice(5)
     try:
         _say(**train(json.load(sys.stdin)))
     except ValueError as exc:

@@ -105,7 +105,8 @@ def virtualisation(machine: Machine) -> Value:
         "kind": kind,
         "source": source,
         "cpu_extensions": bool({"vmx", "svm"} & set(flags)),
-        "kvm": os.access(machine.path("/dev/kvm"), os.R_OK | os.W_OK),
+        # Whether it can be used is for the launcher to find out: the node's unit has no access.
+        "kvm": os.path.exists(machine.path("/dev/kvm")),
     }
 
 

@@ -39,7 +39,8 @@ async def probe(wanted: str, launcher: Launcher) -> Accelerator:
     """
     if wanted != "auto":
         return Accelerator(wanted, f"vm.accelerator is {wanted}")
-    if not os.access(DEVICE, os.F_OK):
+    # Not access(2): the device policy of the node's unit denies it even for a device that exists.
+    if not await trio.Path(DEVICE).exists():
         return _emulated(
             f"there is no {DEVICE}. Switch virtualization on in this machine's firmware, or, if it is "
             "a virtual machine itself, nested virtualization on its host"

@@ -58,9 +58,11 @@ class Group(Record):
                 why=f"the user it runs as may not enter {directory}",
                 remedy=f"let it pass: chmod o+x {directory}",
             )
-        mode = stat.S_IMODE(directory.stat().st_mode)
+        status = directory.stat()
+        mode = stat.S_IMODE(status.st_mode)
         if mode & 0o070 == 0:
-            os.chown(directory, -1, self.id)
+            if status.st_gid != self.id:
+                os.chown(directory, -1, self.id)
             directory.chmod(mode | 0o010)
         else:  # Another group has rights here, which it keeps.
             directory.chmod(mode | 0o001)

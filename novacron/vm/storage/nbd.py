@@ -176,7 +176,8 @@ async def served(
         )
         try:
             if nice:
-                os.setpriority(os.PRIO_PROCESS, process.pid, nice)
+                with contextlib.suppress(PermissionError):  # A system call filter may forbid it.
+                    os.setpriority(os.PRIO_PROCESS, process.pid, nice)
             with socket.socket(socket.AF_UNIX) as server:
                 if not await _connect(server, place, process):
                     why = f"{qemu_img.SERVER} did not start"

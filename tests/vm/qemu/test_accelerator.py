@@ -44,3 +44,11 @@ def test_a_missing_right_is_named(
 def test_a_kvm_that_fails_is_quoted() -> None:
     assert "create: Device or resource busy" in judge("create: Device or resource busy\n").why
     assert "without a word" in judge("").why
+
+
+async def test_a_device_that_only_the_launcher_may_open_is_tested(
+    launcher: Launcher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(accelerator, "DEVICE", os.devnull)
+    monkeypatch.setattr(os, "access", lambda *_, **__: False)  # as under DevicePolicy=closed
+    assert "there is no" not in (await probe("auto", launcher)).why
