@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import lzma
 import os
 import re
 import shutil
@@ -49,21 +50,11 @@ LOADED = (
 )
 """What every guest loads at its start, with what these depend on."""
 
-MODULES = {
-    *LOADED,
-    "virtio",
-    "virtio_ring",
-    "virtio_pci_legacy_dev",
-    "virtio_pci_modern_dev",
-    "failover",
-    "net_failover",
-    "isofs",  # for a seed
-    "cdrom",
-}
+MODULES = (*LOADED, "isofs")
+"""With the file system of a cloud-init seed."""
 
-
-FILES = rf"/bin/busybox$|/sbin/qemu-ga$|/boot/vmlinuz-|/({'|'.join(sorted(MODULES))})\.ko$"
-"""Of all that the packages hold, what is unpacked."""
+FILES = r"/bin/busybox$|/sbin/qemu-ga$|/boot/vmlinuz-|/modules\.builtin$|\.ko(\.xz)?$"
+"""Of all that the packages hold, what is unpacked. Debian 13 compresses its modules."""
 
 
 class GuestError(Exception):
@@ -88,8 +79,7 @@ def build(say: Callable[[str], None]) -> tuple[Path, Path]:
         if is_built():
             return kernel, initrd
         packages = FOLDER / "packages"
-        unpacked = packages / "unpacked"
-        if not unpacked.exists() or unpacked.read_text() != FILES:
+        if not _is_complete(packages):
             shutil.rmtree(packages, ignore_errors=True)
             _fetch(packages, say)
         say("Building the guest")
@@ -117,6 +107,15 @@ def _replace(path: Path, data: bytes) -> None:
 
 
 # ------------------------------------------------------------------------------ Debian's packages
+
+
+def _is_complete(packages: Path) -> bool:
+    """Whether an earlier fetch kept every module that the guest needs now."""
+    try:
+        _module_dependencies(packages)
+    except GuestError:
+        return False
+    return True
 
 
 def _fetch(folder: Path, say: Callable[[str], None]) -> None:
@@ -148,7 +147,10 @@ def _fetch(folder: Path, say: Callable[[str], None]) -> None:
         whole.mkdir()
         for package in new.glob("*.deb"):
             _unpack(package, whole)
-        (whole / "unpacked").write_text(FILES)
+        needed = _module_dependencies(whole)
+        for module, path in _module_files(whole).items():
+            if module not in needed:
+                path.unlink()
         whole.rename(folder)
 
 
@@ -173,7 +175,8 @@ def _unpack(package: Path, folder: Path) -> None:
         for member in files:
             data = files.extractfile(member) if re.search(FILES, member.name) else None
             if data is not None:
-                path = folder / member.name
+                # Debian 13 has below /usr what Debian 12 has in /bin and /lib.
+                path = folder / member.name.removeprefix("./").removeprefix("usr/")
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(data.read())
                 path.chmod(member.mode)
@@ -227,23 +230,59 @@ def _initrd(packages: Path) -> bytes:
 def add_modules(archive: Archive, packages: Path) -> None:
     """The kernel's modules, where modprobe finds them, and in etc/modules what to load."""
     version = next((packages / "lib/modules").iterdir()).name
-    found = {path.stem: path for path in packages.rglob("*.ko")}
-    needs: dict[str, list[str]] = {}
-    for name in sorted(MODULES):
-        module = _module(found[name])
-        archive.file(f"lib/modules/{version}/{name}.ko", module)
-        depends = re.search(rb"\0depends=([^\0]+)", module)
-        needs[name] = depends[1].decode().split(",") if depends else []
+    files, needs = _module_files(packages), _module_dependencies(packages)
+    for name in sorted(needs):
+        archive.file(f"lib/modules/{version}/{name}.ko", _stripped(_read_module(files[name])))
     archive.file(f"lib/modules/{version}/modules.dep", _modules_dep(needs).encode())
-    archive.file("etc/modules", " ".join(LOADED).encode())
+    archive.file("etc/modules", " ".join(name for name in LOADED if name in needs).encode())
 
 
-def _module(path: Path) -> bytes:
+def _module_name(file_name: str) -> str:
+    """As the kernel spells it, which takes a dash for an underscore."""
+    return Path(file_name).name.partition(".")[0].replace("-", "_")
+
+
+def _module_files(packages: Path) -> dict[str, Path]:
+    return {_module_name(path.name): path for path in packages.rglob("*.ko*") if path.is_file()}
+
+
+def _read_module(path: Path) -> bytes:
+    data = path.read_bytes()
+    return lzma.decompress(data) if path.suffix == ".xz" else data
+
+
+def _module_dependencies(packages: Path) -> dict[str, list[str]]:
+    """Each module that the guest needs, with those it depends on. Built-in drivers need none."""
+    files = _module_files(packages)
+    built_in = {
+        _module_name(line)
+        for listing in packages.glob("lib/modules/*/modules.builtin")
+        for line in listing.read_text().split()
+    }
+    needs: dict[str, list[str]] = {}
+    pending = [name for name in MODULES if name not in built_in]
+    while pending:
+        name = pending.pop()
+        if name in needs:
+            continue
+        if name not in files:
+            raise GuestError(
+                f"The guest needs the driver {name}, which {KERNEL} has neither built in nor as "
+                "a module. Build the guest on Debian 12 or 13."
+            )
+        depends = re.search(rb"\0depends=([^\0]+)", _read_module(files[name]))
+        needs[name] = [*map(_module_name, depends[1].decode().split(","))] if depends else []
+        pending += needs[name]
+    return needs
+
+
+def _stripped(module: bytes) -> bytes:
     """The module without its signature and types: an emulated guest would read them for a second."""
     with tempfile.TemporaryDirectory(prefix="module-", dir=FOLDER) as folder:
-        bare = Path(folder, path.name)
-        run("objcopy", "--strip-debug", "--remove-section=.BTF", str(path), str(bare))
-        return bare.read_bytes()
+        path = Path(folder, "module.ko")
+        path.write_bytes(module)
+        run("objcopy", "--strip-debug", "--remove-section=.BTF", str(path))
+        return path.read_bytes()
 
 
 def _modules_dep(needs: dict[str, list[str]]) -> str:

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from guest.build import CHECKOUT, READY, GuestError, build
+from guest.isolation import isolate_network
 from guest.node import DEADLINE, Node, running
 
 PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "qemu-img": "qemu-utils"}
@@ -33,6 +34,8 @@ def main() -> int:
     try:
         _install_qemu()
         kernel, initrd = build(_say)
+        if args.once:  # Otherwise a browser and a second terminal have to reach the node.
+            isolate_network()
         _say("Starting a node")
         with running(folder) as node:
             _show(node, kernel, initrd)

@@ -14,6 +14,7 @@ import pytest
 
 from guest.build import GuestError
 from guest.debian import USER, build_debian
+from guest.isolation import isolate_network
 from guest.node import Node, running
 
 BOOT_SECONDS = 900
@@ -37,8 +38,10 @@ def node(tmp_path_factory: pytest.TempPathFactory, key: Path) -> Iterator[Node]:
     user_data.write_text(
         "#cloud-config\nwrite_files:\n- {path: /etc/motd, content: made for web}\n"
     )
+    image = build_debian(print)
+    isolate_network()
     with running(folder) as node:
-        node.command("image", "import", str(build_debian(print)), "--name", "debian")
+        node.command("image", "import", str(image), "--name", "debian")
         create = ["vm", "create", "web", "--image", "debian", "--memory", "512M", "--disk", "3G"]
         create += ["--ssh-key", f"{key}.pub", "--user-data", str(user_data), "--ready", "agent"]
         node.command(*create)

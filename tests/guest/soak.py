@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from guest.build import APPEND, READY, GuestError, build
+from guest.isolation import isolate_network
 from guest.node import DEADLINE, Node, end_processes
 
 GOOD = "good: "
@@ -38,6 +39,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="novacron-soak-") as name:
         node = Node(Path(name))
         try:
+            build(print)
+            isolate_network()
             node.start()
             _restart_node(node, args.guests, args.restarts, counted)
             _kill_machine(node, args.starts, random.Random(args.seed), counted)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import lzma
 import os
 import shutil
 import subprocess
@@ -72,6 +73,44 @@ def test_modprobe_loads_first_what_others_need() -> None:
         "virtio.ko: ring.ko",
         "net.ko: virtio.ko ring.ko",
     ]
+
+
+def kernel_package(folder: Path, top: str, suffix: str, modules: dict[str, str]) -> Path:
+    """Unpacks a package with *modules* and their dependencies; all other drivers are built in."""
+    tree = folder / "tree"
+    drivers = tree / top / "modules/6.12.0-cloud-amd64"
+    drivers.mkdir(parents=True)
+    for name, depends in modules.items():
+        data = f"\0depends={depends}\0".encode()
+        (drivers / f"{name}{suffix}").write_bytes(lzma.compress(data) if "xz" in suffix else data)
+    built_in = [f"kernel/drivers/{name}.ko\n" for name in module.MODULES if name not in modules]
+    (drivers / "modules.builtin").write_text("".join(built_in))
+    (tree / "DEBIAN").mkdir()
+    (tree / "DEBIAN").chmod(0o755)
+    (tree / "DEBIAN/control").write_text("Package: kernel\nVersion: 1\nArchitecture: all\n")
+    module.run("dpkg-deb", "--build", str(tree), str(folder / "kernel.deb"))
+    module._unpack(folder / "kernel.deb", folder / "packages")
+    return folder / "packages"
+
+
+@pytest.mark.parametrize(
+    ("top", "suffix"), [("lib", ".ko"), ("usr/lib", ".ko.xz")], ids=["Debian 12", "Debian 13"]
+)
+def test_the_guest_gets_the_modules_that_are_not_built_in_and_their_dependencies(
+    tmp_path: Path, top: str, suffix: str
+) -> None:
+    modules = {"virtio_net": "net-failover", "net-failover": "failover", "failover": "", "xfs": ""}
+    assert module._module_dependencies(kernel_package(tmp_path, top, suffix, modules)) == {
+        "virtio_net": ["net_failover"],
+        "net_failover": ["failover"],
+        "failover": [],
+    }
+
+
+def test_a_driver_that_the_kernel_lacks_is_named(tmp_path: Path) -> None:
+    packages = kernel_package(tmp_path, "lib", ".ko", {"virtio_net": "dimlib"})
+    with pytest.raises(module.GuestError, match="dimlib"):
+        module._module_dependencies(packages)
 
 
 def test_a_machine_without_apt_is_told_what_the_guest_is_made_of(

@@ -89,6 +89,14 @@ def test_a_kernel_is_fetched_once(machine: Machine) -> None:
     assert len(machine.calls) == 1
 
 
+def test_the_modules_of_debian_13_are_found_below_usr(machine: Machine) -> None:
+    machine.command("dpkg", UNPACK.replace("$3/lib/", "$3/usr/lib/"))
+    done = machine.prepare()
+    assert done.returncode == 0, done.stderr
+    assert (machine.kernel / f"lib/modules/{VERSION}/modules.dep").exists()
+    assert machine.prepare().stdout == ""
+
+
 def test_as_root_it_installs_exactly_what_is_missing(machine: Machine) -> None:
     machine.installed(*(set(machine.packages) - {"kmod", "perftest"}))
     done = machine.prepare()
