@@ -19,6 +19,7 @@ from bench.harness import ROOT, BenchError, child_environment, python
 from novacron.boot.report import Report
 from novacron.boot.report_store import ReportStore
 from novacron.data_directory import DataDirectory
+from novacron.system_calls import pidfd_open
 
 _DEADLINE = 300.0
 """Seconds a boot or a stop may take before the bench gives up."""
@@ -59,7 +60,7 @@ class Boot:
             stdout=self.log,
             stderr=subprocess.STDOUT,
         )
-        self._pidfd = os.pidfd_open(self.process.pid)
+        self._pidfd = pidfd_open(self.process.pid)
         try:
             self._await_ready(manager)
             self.cpu_seconds = cpu_seconds(self.process.pid)

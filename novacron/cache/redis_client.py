@@ -32,6 +32,7 @@ from novacron.config.schema import RedisSettings
 from novacron.errors import SecurityError
 from novacron.observe import Counter
 from novacron.security.keys.references import read_secret
+from novacron.system_calls import memfd_create
 
 BEAT: Final = 1.0
 """Seconds between two looks at whether the server takes values."""
@@ -346,7 +347,7 @@ def _load_client_certificate(
         )
     key = _secret(reference, "private_key", CacheIdentityError)
     # OpenSSL takes keys from files alone. This one has no name and never touches a disk.
-    descriptor = os.memfd_create("novacron-redis-key", os.MFD_CLOEXEC)
+    descriptor = memfd_create("novacron-redis-key")
     try:
         os.write(descriptor, key)
         # Without a password OpenSSL would ask for one on the terminal, and wait.

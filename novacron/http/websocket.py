@@ -24,6 +24,8 @@ from novacron.http.asgi import Scope, Send, find_header
 if TYPE_CHECKING:
     from trio_websocket import WebSocketConnection
 
+_TCP_NOTSENT_LOWAT = 25
+"""Linux's number for it; a Python built against old headers lacks the name."""
 MESSAGE = 1024 * 1024
 """Bytes of data in one message, either way."""
 MOST = MESSAGE + 4096
@@ -328,7 +330,7 @@ class _HandedOver(trio.abc.Stream):
             if held < READ:
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, READ)
             # Trio holds what is unsent to 16 KiB.
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, MESSAGE)
+            self._socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, MESSAGE)
 
     def abort(self) -> None:
         self._socket.close()

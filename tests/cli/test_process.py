@@ -101,7 +101,7 @@ def test_another_users_node_is_named_with_who_may(
 
     lock = DataDirectoryLock(data_directory, "b")
     try:
-        monkeypatch.setattr(process.signal, "pidfd_send_signal", refuse)
+        monkeypatch.setattr(process, "pidfd_send_signal", refuse)
         status, _, err = run("stop", "--data-dir", str(data_directory.root))
     finally:
         lock.release()

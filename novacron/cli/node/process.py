@@ -25,6 +25,7 @@ from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError, ConflictError, DeniedError, TransientError
 from novacron.exits import FAILED
 from novacron.node.process_state import read_process_state
+from novacron.system_calls import pidfd_open, pidfd_send_signal
 
 _QUIET = 2.0
 """Seconds a stop may take before it is said what is waited for."""
@@ -124,7 +125,7 @@ class NodeProcess:
     def send(self, number: signal.Signals) -> None:
         """Raises ForeignNodeError."""
         try:
-            signal.pidfd_send_signal(self._descriptor, number)
+            pidfd_send_signal(self._descriptor, number)
         except ProcessLookupError:
             return  # It has just ended.
         except PermissionError as exc:
@@ -154,7 +155,7 @@ def running_process(data: DataDirectory) -> NodeProcess | None:
         try:
             holder = json.loads(file.read())
             pid, boot_id = int(holder["pid"]), str(holder["boot_id"])
-            descriptor = os.pidfd_open(pid)
+            descriptor = pidfd_open(pid)
         except (ValueError, KeyError, TypeError, ProcessLookupError):
             return None
     # Looked at once it cannot be exchanged for another any more.

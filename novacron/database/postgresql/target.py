@@ -19,6 +19,7 @@ from novacron.database.postgresql.timeline import TimelineGuard
 from novacron.database.store import DatabaseInvalidError, DatabaseUnavailableError
 from novacron.record import Record
 from novacron.security.keys.references import read_secret, secret_path
+from novacron.system_calls import memfd_create
 
 KEY = "database.postgresql"
 DEFAULT_PORT = 5432
@@ -260,7 +261,7 @@ class Target:
         # From the environment, or a credential whose mode libpq does not like: in memory only.
         secret = read_secret(reference, key=f"{KEY}.private_key")
         self.close()
-        self._key_descriptor = os.memfd_create("novacron-postgresql-key", os.MFD_CLOEXEC)
+        self._key_descriptor = memfd_create("novacron-postgresql-key")
         os.fchmod(self._key_descriptor, 0o600)
         os.write(self._key_descriptor, secret)
         return f"/proc/self/fd/{self._key_descriptor}"

@@ -9,6 +9,7 @@ from novacron import documents
 from novacron.security.errors import CertificateError
 from novacron.security.keys.references import read_secret, secret_path
 from novacron.security.pki.material import Material, MaterialSource
+from novacron.system_calls import memfd_create
 from novacron.text import as_utf8
 
 
@@ -79,7 +80,7 @@ class OutsideMaterial(MaterialSource):
                 return path
         if digest != self._descriptor_digest:
             # OpenSSL takes keys from files alone. This one has no name and never touches a disk.
-            descriptor = os.memfd_create("novacron-key", os.MFD_CLOEXEC)
+            descriptor = memfd_create("novacron-key")
             os.write(descriptor, data)
             self.close()
             self._descriptor, self._descriptor_digest = descriptor, digest

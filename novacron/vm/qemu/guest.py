@@ -15,6 +15,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.command_line import AGENT, MONITOR
 from novacron.vm.qemu.forward import open_port
@@ -325,11 +326,11 @@ class Guest:
 
     async def _signal(self, number: signal.Signals) -> None:
         with contextlib.suppress(ProcessLookupError):
-            descriptor = os.pidfd_open(self.process.pid)
+            descriptor = pidfd_open(self.process.pid)
             try:
                 # Looked at through the descriptor's lifetime, so that no other process is hit.
                 if is_running(self.process.pid, self.process.started):
-                    signal.pidfd_send_signal(descriptor, number)
+                    pidfd_send_signal(descriptor, number)
             except PermissionError:
                 # QEMU runs as another user than this node; the launcher may.
                 with contextlib.suppress(VmError):

@@ -22,6 +22,7 @@ from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
+from novacron.system_calls import memfd_create
 from novacron.unix_sockets import connect_socket
 from novacron.vm.errors import (
     VmConflictError,
@@ -142,7 +143,7 @@ class Launcher:
 
         Raises VmUnavailableError: it cannot be run.
         """
-        said = os.memfd_create("output")
+        said = memfd_create("output")
         try:
             # The launcher forgets what is named so by itself.
             launch = Launch(id=f"output-{uuid.uuid4()}", argv=argv, directory="/")

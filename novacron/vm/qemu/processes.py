@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 
 from novacron.record import Record
+from novacron.system_calls import pidfd_open
 
 
 class Process(Record):
@@ -51,7 +52,7 @@ def is_running(pid: int, started: int) -> bool:
 async def wait_ended(pid: int, started: int) -> None:
     """Return when that process has ended, whoever its parent is."""
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = pidfd_open(pid)
     except ProcessLookupError:
         await trio.lowlevel.checkpoint()
         return

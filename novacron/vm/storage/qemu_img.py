@@ -22,6 +22,7 @@ from typing import Any
 import trio
 
 from novacron.record import Record
+from novacron.system_calls import pidfd_open, pidfd_send_signal
 from novacron.units import GIB, MIB
 from novacron.vm.errors import (
     VmCapacityError,
@@ -36,10 +37,12 @@ PROGRAM = "qemu-img"
 SERVER = "qemu-nbd"
 PACKAGE = "qemu-utils"
 SHORT = 60.0
-"""Seconds for what touches no data."""
+"""Seconds without any I/O for what touches no data."""
 LONG = 24 * 3600.0
-"""Seconds for what copies a disk."""
+"""The same for what copies a disk: its last flush shows as no I/O."""
 MOST_OUTPUT = 4 * MIB
+SIGNALS_FROM_OUTSIDE = (signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+"""An end by one of these says nothing about the image."""
 
 STARTED_BY = "NOVACRON_STARTED_BY"
 """In the environment of each call: which process waits for it."""
@@ -72,10 +75,10 @@ async def run(
     When the caller is cancelled it is killed, and has ended when this returns.
 
     Raises:
-      VmUnavailableError: it is not installed.
+      VmUnavailableError: it is not installed, or was killed.
       VmCapacityError: the disk is full.
       VmConflictError: a running machine uses the file.
-      VmUnresponsiveError: it did not end within *deadline* seconds.
+      VmUnresponsiveError: it read and wrote nothing for *deadline* seconds.
       VmError: anything else, in its own words.
     """
     program = shutil.which(PROGRAM)
@@ -90,12 +93,12 @@ async def run(
         command.append("-p")
     command += [str(argument) for argument in arguments[1:]]
     try:
-        with trio.fail_after(deadline):
-            code, output, complaint = await _run(command, bounds, progress)
+        with trio.fail_after(deadline) as scope:
+            code, output, complaint = await _run(command, bounds, progress, scope, deadline)
     except trio.TooSlowError:
         raise VmUnresponsiveError(
             f"cannot {what}",
-            why=f"{PROGRAM} did not end within {deadline:g} s",
+            why=f"{PROGRAM} read and wrote nothing for {deadline:g} s",
             remedy="look at the load of this host and its disks, then try again",
         ) from None
     except OSError as exc:
@@ -119,11 +122,17 @@ def failure(what: str, code: int, complaint: str) -> VmError:
             why="a running machine uses the disk",
             remedy="stop it first",
         )
+    if -code in SIGNALS_FROM_OUTSIDE:
+        return VmUnavailableError(
+            f"cannot {what}",
+            why=f"{PROGRAM} was killed by {signal.Signals(-code).name}",
+            remedy="look for the kernel's out-of-memory killer in `journalctl -k`, then try again",
+        )
     if code < 0 or "Cannot allocate memory" in complaint:
         return VmInvalidError(
             f"cannot {what}",
             why="the file takes more memory or time to read than a sound image does"
-            if code in (-9, -24, -6) or code >= 0
+            if -code in (signal.SIGXCPU, signal.SIGABRT) or code >= 0
             else f"{PROGRAM} crashed with signal {-code}",
             remedy="make it again: qemu-img convert -O qcow2 OLD NEW",
         )
@@ -131,7 +140,11 @@ def failure(what: str, code: int, complaint: str) -> VmError:
 
 
 async def _run(
-    command: list[str], bounds: Bounds | None, progress: Progress | None
+    command: list[str],
+    bounds: Bounds | None,
+    progress: Progress | None,
+    scope: trio.CancelScope,
+    stall_seconds: float,
 ) -> tuple[int, str, str]:
     process = await trio.lowlevel.open_process(
         command,
@@ -147,10 +160,13 @@ async def _run(
         if bounds is not None:
             _limit(process.pid, bounds)
         output, complaint = bytearray(), bytearray()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(_read, process.stderr, complaint, None)
-            nursery.start_soon(_read, process.stdout, output, progress)
-        code = await process.wait()
+        async with trio.open_nursery() as watching:
+            watching.start_soon(_extend_during_io, process.pid, scope, stall_seconds)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_read, process.stderr, complaint, None)
+                nursery.start_soon(_read, process.stdout, output, progress)
+            code = await process.wait()
+            watching.cancel_scope.cancel()
     finally:
         if process.returncode is None:
             process.kill()
@@ -161,6 +177,17 @@ async def _run(
             await process.stdout.aclose()
             await process.stderr.aclose()
     return code, output.decode(errors="replace"), complaint.decode(errors="replace")
+
+
+async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: float) -> None:
+    """Move the deadline of *scope* while the process reads or writes: a disk of terabytes takes days."""
+    before = b""
+    while True:
+        await trio.sleep(stall_seconds / 4)
+        with contextlib.suppress(OSError):
+            counters = await trio.to_thread.run_sync(_read_process, str(pid), "io")
+            if counters != before:
+                before, scope.deadline = counters, trio.current_time() + stall_seconds
 
 
 def environment() -> dict[str, str]:
@@ -175,12 +202,11 @@ def end_orphans() -> None:
         # Whatever ends meanwhile, or is not this user's, is no such call.
         with contextlib.suppress(OSError):
             if name.isdigit() and _read_process(name, "comm").strip().decode() in (PROGRAM, SERVER):
-                handle = os.pidfd_open(
-                    int(name)
-                )  # a number may be given anew while it is looked at
+                # A pid may be reused while it is looked at.
+                handle = pidfd_open(int(name))
                 try:
                     if _is_orphan(name):
-                        signal.pidfd_send_signal(handle, signal.SIGKILL)
+                        pidfd_send_signal(handle, signal.SIGKILL)
                 finally:
                     os.close(handle)
 
@@ -189,12 +215,17 @@ def _is_orphan(pid: str) -> bool:
     found = re.search(
         rb"(?:^|\0)%s=(\d+) (\d+)\0" % STARTED_BY.encode(), _read_process(pid, "environ")
     )
-    if found is None:
+    if found is None or not _shares_our_pids(pid):
         return False
     try:
         return _begin(found[1].decode()) != found[2] and _has_our_clock(pid)
     except FileNotFoundError:
         return True
+
+
+def _shares_our_pids(pid: str) -> bool:
+    """A node in a container names itself by a pid that means another process here."""
+    return os.readlink(f"/proc/{pid}/ns/pid") == os.readlink("/proc/self/ns/pid")
 
 
 def _has_our_clock(pid: str) -> bool:
@@ -218,9 +249,9 @@ def _read_process(pid: str, name: str) -> bytes:
 def _limit(pid: int, bounds: Bounds) -> None:
     try:
         resource.prlimit(pid, resource.RLIMIT_AS, (bounds.memory_bytes, bounds.memory_bytes))
-        resource.prlimit(
-            pid, resource.RLIMIT_CPU, (bounds.processor_seconds, bounds.processor_seconds)
-        )
+        # The soft limit sends SIGXCPU. The hard one sends SIGKILL, which anybody may have sent.
+        seconds = bounds.processor_seconds
+        resource.prlimit(pid, resource.RLIMIT_CPU, (seconds, seconds + 5))
         resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
     except ProcessLookupError:
         pass  # it has ended

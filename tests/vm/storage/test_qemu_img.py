@@ -58,9 +58,23 @@ async def test_progress_is_told(tmp_path: Path) -> None:
 async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None) -> None:
     _script(program, "exec sleep 60")
     with pytest.raises(
-        VmUnresponsiveError, match=r"cannot look: qemu-img did not end within 0\.1 s"
+        VmUnresponsiveError, match=r"cannot look: qemu-img read and wrote nothing for 0\.1 s"
     ):
         await qemu_img.run("info", "x", what="look", deadline=0.1)
+
+
+async def test_one_that_keeps_writing_outlasts_its_deadline(program: Path) -> None:
+    _script(program, "for i in $(seq 25); do echo $i; sleep 0.1; done")
+    assert (await qemu_img.run("map", "x", what="look", deadline=1.5)).split()[-1] == "25"
+
+
+async def test_the_cpu_limit_blames_the_image_and_a_kill_does_not(program: Path) -> None:
+    _script(program, "while :; do :; done")
+    with pytest.raises(VmInvalidError):
+        await qemu_img.run("info", "x", what="look", bounds=qemu_img.Bounds(2**30, 1))
+    _script(program, "kill -9 $$")
+    with pytest.raises(VmUnavailableError):
+        await qemu_img.damage(Path("x"), what="check")
 
 
 async def test_a_strangers_file_cannot_take_all_memory(program: Path) -> None:
@@ -100,6 +114,8 @@ async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
         (1, "qemu-img: error while writing: No space left on device\n", VmCapacityError, "full"),
         (1, "qemu-img: Could not open 'x': Cannot allocate memory", VmInvalidError, "more memory"),
         (-24, "", VmInvalidError, "more memory or time"),
+        (-9, "", VmUnavailableError, "killed by SIGKILL"),
+        (-15, "", VmUnavailableError, "killed by SIGTERM"),
         (-11, "", VmInvalidError, "crashed with signal 11"),
         (1, "first\nqemu-img: Could not open 'x': odd\n", VmError, "Could not open 'x': odd"),
         (3, "", VmError, "ended with 3"),
@@ -156,3 +172,19 @@ async def test_a_killed_nodes_calls_end_with_the_next_node_and_no_others(
         for caller in callers:
             caller.kill()
             caller.wait()
+
+
+async def test_the_call_of_a_node_in_a_container_is_no_orphan(program: Path) -> None:
+    os.mkfifo(f"{program}.fifo")
+    _script(program, 'touch "$0.began"; read x <"$0.fifo"')
+    container = _caller("unshare", "--map-root-user", "--pid", "--mount-proc", "--kill-child")
+    try:
+        while not program.with_name("qemu-img.began").exists():
+            assert container.poll() is None
+            await trio.sleep(0.02)
+        inside = psutil.Process(container.pid).children()[0].children()[0]
+        assert inside.name() == "qemu-img"
+        assert not qemu_img._is_orphan(str(inside.pid))
+    finally:
+        container.kill()
+        container.wait()

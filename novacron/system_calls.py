@@ -1,0 +1,49 @@
+"""Linux calls that some builds of Python leave out.
+
+A Python compiled against old kernel headers, as conda-forge's is, lacks these functions although the
+running kernel has them. They then go through the C library.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+
+# Calls added since Linux 5.1 have the same number on every supported architecture.
+_SYS_PIDFD_SEND_SIGNAL = 424
+_SYS_PIDFD_OPEN = 434
+_MFD_CLOEXEC = 1
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor of process *pid*, readable once it has ended. Raises ProcessLookupError."""
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _call_libc("syscall", _SYS_PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(descriptor: int, number: int) -> None:
+    """Raises ProcessLookupError or PermissionError, as ``os.kill`` does."""
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(descriptor, number)
+    else:
+        _call_libc("syscall", _SYS_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def memfd_create(name: str) -> int:
+    """A descriptor of a new file that exists only in memory. Child processes do not inherit it."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, _MFD_CLOEXEC)
+    return _call_libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
+
+
+def _call_libc(function: str, *arguments: int | bytes) -> int:
+    import ctypes  # most builds never need it, and it would slow every command's start
+
+    call = getattr(ctypes.CDLL(None, use_errno=True), function)
+    # syscall() reads each argument as a long.
+    result: int = call(*(ctypes.c_long(one) if isinstance(one, int) else one for one in arguments))
+    if result < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return result
