@@ -68,7 +68,9 @@ class BuildNative(build_ext):
         os.makedirs(os.path.dirname(program), exist_ok=True)
         # Beside it first: one that runs cannot be written to, and goes on with the file it has.
         self.compiler.link_executable(
-            objects, program + ".new", extra_postargs=["-pie", "-s", "-Wl,-z,now", "-Wl,-z,relro"]
+            objects,
+            program + ".new",
+            extra_postargs=["-pie", "-pthread", "-s", "-Wl,-z,now", "-Wl,-z,relro"],
         )
         os.replace(program + ".new", program)
 

@@ -615,7 +615,8 @@ vm:
   # Processors that running machines may have together, as a multiple of this host's.
   # Accepts a number, at least 0.1 and at most 1000.
   cpu_overcommit: 8.0
-  # Memory kept for the host and the node, in bytes.
+  # Memory kept for the host and the node, in bytes. Another 8 MiB for each GiB of guest memory
+  # are kept for page tables.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   reserved_memory_bytes: 536870912
   # Free space of a pool that imports, clones and exports leave alone, in bytes.

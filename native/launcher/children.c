@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,6 +11,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -219,10 +221,31 @@ bool child_settled(struct child *child, char text[static MAX_TEXT])
     return false;
 }
 
+static void *close_descriptor(void *descriptor)
+{
+    (void)close((int)(intptr_t)descriptor);
+    return NULL;
+}
+
+/* The last close frees a guest's memory page by page, which takes a minute for hundreds of GiB.
+ * Requests and the watchdog's deadlines cannot wait for that. */
+static void memory_close(int memory)
+{
+    const blkcnt_t quick_blocks = 64 * 1024 * 1024 / 512;
+    struct stat status;
+    pthread_t thread;
+
+    if (fstat(memory, &status) == 0 && status.st_blocks > quick_blocks &&
+        pthread_create(&thread, NULL, close_descriptor, (void *)(intptr_t)memory) == 0)
+        (void)pthread_detach(thread);
+    else
+        (void)close(memory);
+}
+
 static void release(struct child *child)
 {
     if (child->memory >= 0)
-        (void)close(child->memory);
+        memory_close(child->memory);
     child->memory = -1;
     group_remove(child->id);
 }

@@ -2,6 +2,9 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
@@ -103,6 +106,30 @@ static bool allow(int ruleset, const char *path, uint64_t allowed)
     return result == 0;
 }
 
+/* A QEMU in PREFIX/bin, as under /opt, has its libraries, modules and firmware beside that. Never
+ * the prefix or its share as a whole: ~/.local/share holds a user's data, and a node's keys. */
+static void allow_installation(int ruleset, const char *program, uint64_t known)
+{
+    static const char *const parts[] = {
+        "lib", "lib64", "share/qemu", "share/qemu-firmware", "share/seabios", "share/ipxe",
+    };
+    char prefix[PATH_MAX], path[PATH_MAX + 32];
+    char *slash;
+
+    (void)allow(ruleset, program, RUN & known);
+    if (realpath(program, prefix) == NULL)
+        return;
+    *strrchr(prefix, '/') = '\0';
+    slash = strrchr(prefix, '/');
+    if (slash == NULL || (strcmp(slash, "/bin") != 0 && strcmp(slash, "/libexec") != 0))
+        return;
+    *slash = '\0';
+    for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) {
+        (void)snprintf(path, sizeof path, "%s/%s", prefix, parts[i]);
+        (void)allow(ruleset, path, RUN & known);
+    }
+}
+
 int confine_prepare(const struct launch *launch, const char **ret_wrong)
 {
     long version = syscall(SYS_landlock_create_ruleset, NULL, (size_t)0, GET_VERSION);
@@ -121,7 +148,7 @@ int confine_prepare(const struct launch *launch, const char **ret_wrong)
     for (size_t i = 0; i < sizeof system_files / sizeof system_files[0]; i++)
         (void)allow(ruleset, system_files[i].path, system_files[i].allowed & known);
     if (strchr(launch->argv[0], '/') != NULL)
-        (void)allow(ruleset, launch->argv[0], RUN & known);
+        allow_installation(ruleset, launch->argv[0], known);
     if (strcmp(launch->directory, "/") != 0 && !allow(ruleset, launch->directory, USE & known))
         *ret_wrong = launch->directory;
     for (size_t i = 0; i < launch->options_count; i++) {

@@ -40,7 +40,8 @@ class VmSettings(Section):
         description="Processors that running machines may have together, as a multiple of this host's.",
     )
     reserved_memory_bytes: Size = Field(
-        512 * 1024**2, description="Memory kept for the host and the node, in bytes."
+        512 * 1024**2,
+        description="Memory kept for the host and the node, in bytes. Another 8 MiB for each GiB of guest memory are kept for page tables.",
     )
     reserved_disk_bytes: Size = Field(
         1024**3,

@@ -14,10 +14,9 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
-from novacron.units import MIB
 from novacron.vm.description import Disk, Hardware, Image, Machine
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.qemu import bridge, command_line, processes
+from novacron.vm.qemu import allowances, bridge, command_line, error_log, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Surroundings
 from novacron.vm.qemu.guest import Guest
@@ -26,9 +25,6 @@ from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.storage.pools import Pools
 
-OVERHEAD = 512 * MIB
-"""Memory that a QEMU may take besides its guest's, where a control group limits it: emulation keeps
-translated code."""
 START_DEADLINE = 30.0
 """Seconds until a started QEMU answers; it takes a twentieth of one on an idle host."""
 
@@ -126,11 +122,11 @@ class Hypervisor:
                     argv=tuple(command_line.command_line(machine, around)),
                     directory=str(directory),
                     memory_bytes=size,
-                    log=str(directory / "qemu.log"),
+                    log=str(directory / error_log.NAME),
                     read_write=(str(directory), *self._writable(machine)),
                     read_only=self._readable(machine, images),
                     descriptors=tuple(taps),
-                    memory_max=size + OVERHEAD,
+                    memory_max=allowances.memory_limit_bytes(size, machine.cpus),
                     cpu_max=float(machine.cpus),
                     bound=bound,
                     deadline=deadline,
@@ -200,11 +196,8 @@ class Hypervisor:
         return ""
 
     def failure(self, id: str) -> str:
-        """The last that QEMU of machine *id* said of itself. Blocks on a small file."""
-        with contextlib.suppress(OSError):
-            lines = (self.directory(id) / "qemu.log").read_text(errors="replace").splitlines()
-            return next((line.strip() for line in reversed(lines) if line.strip()), "")[:500]
-        return ""
+        """Why the QEMU of VM *id* ended, in its own words. Blocks on a small file."""
+        return error_log.last_error(self.directory(id))
 
     def _guest(self, machine: Machine, process: Process) -> Guest:
         return Guest(
@@ -252,3 +245,5 @@ def _prepare(directory: Path) -> None:
     for entry in directory.iterdir():
         if entry.is_socket():
             entry.unlink()
+    with contextlib.suppress(OSError):  # a full disk does not keep a VM from starting
+        error_log.mark_run(directory)

@@ -20,6 +20,7 @@ from novacron.environment.ports import holders
 from novacron.text import readable
 from novacron.vm.description import Machine, Publish, Stored
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
+from novacron.vm.qemu.allowances import guest_capacity_bytes
 
 
 class _Cordon(Stored):
@@ -38,9 +39,8 @@ class Admission:
         self._lent_bytes = 0
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         self.memory_bytes = host
-        self.memory_limit = max(
-            0, int((host - settings.reserved_memory_bytes) * settings.memory_overcommit)
-        )
+        for_guests = guest_capacity_bytes(host - settings.reserved_memory_bytes)
+        self.memory_limit = max(0, int(for_guests * settings.memory_overcommit))
         self.cpus = len(os.sched_getaffinity(0))
         self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
 

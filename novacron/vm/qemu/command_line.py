@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron.record import Record
-from novacron.units import KIB, MIB
+from novacron.units import GIB, KIB, MIB
 from novacron.vm.description import Disk, Machine, Nic
 
 CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", "monitor", "screen"
@@ -31,6 +31,8 @@ FIRST_DISK_SLOT, LAST_DISK_SLOT, SEED_SLOT = 10, 27, 28
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 ODD_MEMORY = 8 * KIB
+LARGEST_40_BIT_GUEST_BYTES = 1009 * GIB
+"""QEMU's default of 40 address bits ends here: more would reach the range that AMD reserves below 1 TiB."""
 
 
 class Surroundings(Record):
@@ -64,7 +66,7 @@ def command_line(machine: Machine, around: Surroundings) -> list[str]:
         ("uuid", machine.id),
         ("machine", _machine(machine, around)),
         ("accel", around.accelerator + (",thread=multi" if around.accelerator == "tcg" else "")),
-        ("cpu", machine.cpu_model or CPU_MODEL),
+        ("cpu", (machine.cpu_model or CPU_MODEL) + _physical_address_bits(machine)),
         ("smp", f"cpus={machine.cpus}"),
         ("m", f"size={size // KIB}K"),
         (
@@ -112,7 +114,7 @@ def command_line(machine: Machine, around: Surroundings) -> list[str]:
             ("device", "usb-tablet,bus=usb0.0"),
         ]
     for disk in machine.disks:
-        options += _disk(machine, disk, around.files[disk.id])
+        options += _disk(machine, disk, around.files[disk.id], around.version)
     tap = FIRST_TAP_DESCRIPTOR
     for index, nic in enumerate(machine.nics):
         options += _nic(nic, index, tap)
@@ -143,6 +145,16 @@ def _machine(machine: Machine, around: Surroundings) -> str:
     if machine.firmware == "uefi":
         parts += ["pflash0=firmware", "pflash1=variables"]
     return ",".join(parts)
+
+
+def _physical_address_bits(machine: Machine) -> str:
+    """The CPU option for a guest that QEMU's default cannot address. It follows from the memory size
+    alone, so that every host gives a VM the same CPU."""
+    if machine.memory_bytes <= LARGEST_40_BIT_GUEST_BYTES:
+        return ""
+    # On an AMD vCPU the memory begins at 1 TiB. PCI devices are mapped above it.
+    highest_address = 1024 * GIB + machine.memory_bytes + 64 * GIB
+    return f",phys-bits={highest_address.bit_length()}"
 
 
 def _action(version: tuple[int, int]) -> Sequence[tuple[str, str]]:
@@ -222,9 +234,13 @@ def device(disk: Disk) -> dict[str, Any]:
     return found
 
 
-def _disk(machine: Machine, disk: Disk, path: str) -> Sequence[tuple[str, str]]:
+def _disk(
+    machine: Machine, disk: Disk, path: str, version: tuple[int, int]
+) -> Sequence[tuple[str, str]]:
     node = block_device(machine, disk, path)
-    return [("blockdev", _json(node)), ("device", _json(device(disk)))]
+    # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
+    encode = _json if version >= (7, 0) else _key_values
+    return [("blockdev", _json(node)), ("device", encode(device(disk)))]
 
 
 def _nic(nic: Nic, index: int, tap: int) -> Sequence[tuple[str, str]]:
@@ -239,6 +255,10 @@ def _nic(nic: Nic, index: int, tap: int) -> Sequence[tuple[str, str]]:
         f"virtio-net-pci,id=nic{index},netdev=net{index},mac={nic.mac},bus=pci.0,addr={nic.slot:#x}"
     )
     return [("netdev", network), ("device", front)]
+
+
+def _key_values(value: Mapping[str, Any]) -> str:
+    return ",".join(f"{key}={str(item).replace(',', ',,')}" for key, item in value.items())
 
 
 def _json(value: Mapping[str, Any]) -> str:

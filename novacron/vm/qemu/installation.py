@@ -14,7 +14,7 @@ from novacron.vm.errors import VmUnavailableError
 PROGRAM = "qemu-system-x86_64"
 PACKAGE = "qemu-system-x86"
 OLDEST = (6, 2)
-"""The first that takes devices as JSON."""
+"""Ubuntu 22.04's."""
 DEADLINE = 20.0
 FIRMWARE = (
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"),

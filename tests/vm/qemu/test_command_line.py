@@ -1,11 +1,13 @@
 """The command line is made from the description alone."""
 
 import json
+import subprocess
 
 import pytest
 
 from novacron.vm.description import Disk, Machine, Nic, Publish
 from novacron.vm.qemu.command_line import Surroundings, command_line, memory_bytes
+from novacron.vm.qemu.installation import PROGRAM
 
 GIB = 1024**3
 
@@ -89,3 +91,51 @@ def test_a_kernels_line_is_one_argument_whatever_it_says():
 def test_an_emulated_kernel_does_not_count_a_late_timer():
     assert values(line(machine(kernel="k", append="quiet")), "append") == ["quiet no_timer_check"]
     assert values(line(machine(kernel="k")), "append") == ["no_timer_check"]
+
+
+def ask_qemu(arguments, command):
+    """The answer of a real QEMU whose guest never runs."""
+    requests = [{"execute": "qmp_capabilities"}, {"execute": command, "id": 1}, {"execute": "quit"}]
+    done = subprocess.run(
+        [PROGRAM, "-S", "-nodefaults", "-display", "none", "-qmp", "stdio", *arguments],
+        input="\n".join(map(json.dumps, requests)),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return next(one for one in map(json.loads, done.stdout.splitlines()) if "id" in one)["return"]
+
+
+@pytest.mark.parametrize("model", ["Westmere", "EPYC"])
+@pytest.mark.parametrize("gib", [1009, 1010, 1024, 3072])
+def test_qemu_can_address_a_guest_of_terabytes(model, gib):
+    [cpu] = values(line(machine(memory_bytes=gib * GIB, cpu_model=model)), "cpu")
+    # A VM that could always start keeps the CPU that its snapshots were taken with.
+    assert ("phys-bits" in cpu) is (gib > 1009)
+    memory = ["-m", f"{gib}G", "-object", f"memory-backend-memfd,id=ram,size={gib}G"]
+    arguments = ["-machine", "pc,memory-backend=ram", "-cpu", cpu, *memory]
+    assert ask_qemu(arguments, "query-memory-size-summary")["base-memory"] == gib * GIB
+
+
+def test_qemu_6_2_gets_the_same_disks_without_json():
+    disks = (
+        Disk(name="root", file="a", size_bytes=GIB, slot=10),
+        Disk(name="iso", file="b", size_bytes=GIB, slot=1, kind="cdrom"),
+    )
+    files = {disk.id: disk.file for disk in disks}
+    old, new = (
+        values(
+            command_line(machine(disks=disks), Surroundings("q", version, "kvm", files)), "device"
+        )
+        for version in ((6, 2), (7, 0))
+    )
+    assert not any(text.startswith("{") for text in old)
+
+    def seen_by_qemu(devices):
+        words = ["-blockdev", "null-co,node-name=disk-root"]
+        words += ["-blockdev", "null-co,node-name=disk-iso"]
+        words += [word for text in devices[-2:] for word in ("-device", text)]
+        return ask_qemu(words, "query-pci"), [one["qdev"] for one in ask_qemu(words, "query-block")]
+
+    assert seen_by_qemu(old) == seen_by_qemu(new)

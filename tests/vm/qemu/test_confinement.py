@@ -88,6 +88,26 @@ async def test_it_reads_its_image_and_none_of_the_nodes_secrets(
     assert sum("Permission denied" in line for line in said) == 4
 
 
+async def test_a_qemu_outside_usr_reads_its_firmware_and_no_other_file_of_its_prefix(
+    launcher: Launcher, launcher_data: DataDirectory, tmp_path: Path
+) -> None:
+    machine = lay_out(launcher_data)
+    prefix = tmp_path / "opt"
+    names = ("share/qemu/bios.bin", "lib/qemu/module.so", "share/novacron/key", "notes")
+    for name in names:
+        (prefix / name).parent.mkdir(parents=True, exist_ok=True)
+        (prefix / name).write_text(f"{name}\n")
+    (prefix / "bin").mkdir()
+    shutil.copy("/bin/cat", prefix / "bin" / "cat")
+    (tmp_path / "cat").symlink_to(prefix / "bin" / "cat")
+    argv = (str(tmp_path / "cat"), *(str(prefix / name) for name in names))
+    child = await launcher.start(Launch("machine", argv, str(machine), log=str(machine / "log")))
+    await wait_ended(child.pid, child.started)
+    said = (machine / "log").read_text().splitlines()
+    assert said[:2] == list(names[:2])
+    assert ["Permission denied" in line for line in said[2:]] == [True, True]
+
+
 async def test_a_file_that_it_is_to_use_and_that_is_missing_is_named(
     launcher: Launcher, launcher_data: DataDirectory
 ) -> None:

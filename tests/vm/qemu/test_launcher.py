@@ -57,6 +57,23 @@ async def test_a_process_has_its_memory_its_log_and_nothing_else(
     assert said[-1] == "/memfd:guest-machine (deleted)"
 
 
+async def test_the_memory_of_a_large_guest_is_freed_after_its_end(
+    launcher: Launcher, place: Path
+) -> None:
+    script = f"head -c {100 * MIB} /dev/zero >&3"
+    child = await launcher.start(shell(place, script, memory_bytes=100 * MIB))
+    await processes.wait_ended(child.pid, child.started)
+    process = Path(f"/proc/{await launcher_pid(launcher)}")
+
+    def holds_memory() -> bool:
+        return any("memfd:guest" in os.path.realpath(one) for one in (process / "fd").iterdir())
+
+    with trio.fail_after(60):
+        while holds_memory() or len(os.listdir(process / "task")) > 1:
+            await trio.sleep(0.02)
+    assert [one.status for one in await launcher.children()] == ["exit 0"]
+
+
 async def test_a_descriptor_that_is_passed_is_the_fourth(launcher: Launcher, place: Path) -> None:
     ours, its = os.pipe()
     try:

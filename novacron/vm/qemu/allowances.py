@@ -1,0 +1,31 @@
+"""Memory and time that a VM needs in proportion to its size. Pure."""
+
+from __future__ import annotations
+
+from novacron.units import GIB, MIB
+
+QEMU_BYTES = 512 * MIB
+"""For QEMU itself; emulation keeps translated code."""
+VCPU_BYTES = 8 * MIB
+"""For a vCPU's thread, its queues and KVM's state."""
+GUEST_BYTES_PER_TABLE_BYTE = 128
+"""For each GiB that a guest has touched, the kernel keeps 2 MiB of page tables, 2.5 MiB of index for
+shared memory and 2 MiB of KVM's tables. This rounds them up to 8 MiB."""
+SECONDS_PER_GIB = 1.0
+"""To map or free a guest's memory, page by page, on a busy host."""
+
+
+def memory_limit_bytes(guest_bytes: int, vcpus: int) -> int:
+    """``memory.max`` of a VM's control group. The kernel kills the VM there, so the tables count twice."""
+    tables = guest_bytes // GUEST_BYTES_PER_TABLE_BYTE
+    return guest_bytes + 2 * tables + QEMU_BYTES + vcpus * VCPU_BYTES
+
+
+def guest_capacity_bytes(host_bytes: int) -> int:
+    """The guest memory that fits into *host_bytes* together with the kernel's tables for it."""
+    return host_bytes * GUEST_BYTES_PER_TABLE_BYTE // (GUEST_BYTES_PER_TABLE_BYTE + 1)
+
+
+def scaled_seconds(base_seconds: float, guest_bytes: int) -> float:
+    """A deadline for work that takes longer with the guest's memory."""
+    return base_seconds + guest_bytes // GIB * SECONDS_PER_GIB

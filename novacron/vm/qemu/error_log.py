@@ -1,0 +1,36 @@
+"""A VM's qemu.log, which collects what QEMU printed in all of its runs."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+NAME = "qemu.log"
+RUN_MARK = "--- QEMU starts"
+TAIL_BYTES = 64 * 1024
+REASON_LINES = 4
+REASON_CHARACTERS = 800
+
+
+def mark_run(directory: Path) -> None:
+    """Separate the next run from earlier ones, whose errors are not its own. Blocks."""
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    with open(os.open(directory / NAME, flags, 0o600), "w") as log:
+        log.write(f"{RUN_MARK} at {time.strftime('%Y-%m-%d %H:%M:%S %z')}\n")
+
+
+def last_error(directory: Path) -> str:
+    """Why the latest QEMU ended, in its own words; empty if it printed nothing. Blocks."""
+    try:
+        with (directory / NAME).open("rb") as log:
+            log.seek(max(0, os.fstat(log.fileno()).st_size - TAIL_BYTES))
+            text = log.read(TAIL_BYTES).decode(errors="replace")
+    except OSError:
+        return ""
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    marks = [number for number, line in enumerate(lines) if RUN_MARK in line]
+    lines = lines[marks[-1] + 1 :] if marks else lines
+    # The cause comes first; consequences and hints follow on lines of their own.
+    errors = [line for line in lines if "warning: " not in line] or lines
+    return "; ".join(errors[-REASON_LINES:])[:REASON_CHARACTERS]
