@@ -147,8 +147,10 @@ class MemoryCache:
             load = self._loads.get(key)
             if load is None:
                 return await self._lead(key, loader, self._ttl if ttl is None else ttl)
-            fresh = self._clock() < load.until
+            asked = self._clock()
             await load.done.wait()
+            # Only now is the expiry known: the load may have found a value that was about to expire.
+            fresh = asked < load.until
             if fresh and load.failure is not None:
                 raise load.failure
             if fresh and load.value is not None:

@@ -4,7 +4,7 @@
 happens to servers, connections and messages. Two rules ensure that without any message:
 
 1. Before a node loads a value, it stores a *claim* with an expiry under the key. The loaded value replaces
-   the claim and keeps its expiry, but only if that same claim is still there.
+   the claim and keeps its expiry, but only if that same claim was confirmed and is still there.
 2. A node that reads a value from Redis keeps it in memory no longer than Redis does.
 
 **Deletions** are seen sooner, usually within milliseconds. The node removes the value or claim from Redis,
@@ -138,7 +138,7 @@ class RedisCache(MemoryCache):
     async def _load(self, key: str, loader: Loader, ttl: float, load: Load) -> bytes:
         claim = _CLAIM + os.urandom(12)
         try:
-            found = await self._find_or_claim(key, claim, _milliseconds(ttl))
+            found, claimed = await self._find_or_claim(key, claim, _milliseconds(ttl))
             if found is not None:
                 value, load.until = found
                 if self._loads.get(key) is load:
@@ -149,13 +149,15 @@ class RedisCache(MemoryCache):
             with trio.CancelScope(shield=True):  # bounded by the timeout of the call
                 await self._settle(key, claim)
             raise
-        await self._settle(key, claim, value if self._loads.get(key) is load else None)
+        # A claim that timed out may have reached Redis after the loader began, and would expire too late.
+        share = claimed and self._loads.get(key) is load
+        await self._settle(key, claim, value if share else None)
         return value
 
     async def _find_or_claim(
         self, key: str, claim: bytes, milliseconds: int
-    ) -> tuple[bytes, float] | None:
-        """The value and its expiry, or None if this node has to load it."""
+    ) -> tuple[tuple[bytes, float] | None, bool]:
+        """The value and its expiry, or None if this node has to load it; and whether Redis confirmed *claim*."""
         name, pause = self._name(key), FIRST_PAUSE
         give_up = self._clock() + LOAD_WAIT
         while True:
@@ -165,7 +167,7 @@ class RedisCache(MemoryCache):
             )
             found = self._found(replies, sent)
             if found is not None or replies is None or replies[1] is None or sent > give_up:
-                return found
+                return found, replies is not None and replies[1] is None
             if not replies[1].startswith(_CLAIM) and replies[0] != _NOTHING:
                 await self.client.ask((b"UNLINK", name))  # a foreign or unusable value
             await trio.sleep(pause)

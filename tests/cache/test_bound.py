@@ -2,7 +2,8 @@
 
 Three nodes work on a few keys at random while server and connections fail at random, and no node is
 told what another changes. Each value is the time at which it was made, on the clock the caches live by,
-so that a slow machine makes nothing look staler than it was.
+so that a slow machine makes nothing look staler than it was: a failure here is the cache's. Delays that
+only a busy machine brings about are chosen in test_bound_on_a_controlled_clock.py.
 """
 
 from __future__ import annotations
