@@ -21,7 +21,9 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help run demo install develop packages test lab test-lab test-guest soak bench lint format native-test fuzz docs lock wheel clean
+# Packages are installed before what is built with them.
+.NOTPARALLEL:
+.PHONY: help run demo install develop run-packages packages test test-slow lab test-lab test-guest soak bench lint format native-test fuzz docs lock wheel clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -30,23 +32,33 @@ help: ## Show this list.
 
 # `exec`: the node is make's own child, so a signal that reaches make reaches the node, make waits
 # for its orderly stop, and a node that stopped cleanly makes `make run` succeed.
-run: install $(VENV)/.stamp-bytecode ## Boot a node and serve until Ctrl-C. ARGS are passed on: make run ARGS="--help".
+run: run-packages install $(VENV)/.stamp-bytecode ## Boot a node and serve until Ctrl-C. ARGS are passed on: make run ARGS="--help".
 	@exec $(BIN)/python -m novacron.boot $(ARGS)
 
-demo: install ## Show a first virtual machine: node, guest, commands. ARGS="--once" ends by itself.
+demo: run-packages install ## Show a first virtual machine: node, guest, commands. ARGS="--once" ends by itself.
 	@exec $(BIN)/python -m guest.demo $(ARGS)
 
 install: $(VENV)/.stamp-package ## Create .venv, install what is locked, build the C extension.
 
 develop: $(VENV)/.stamp-develop $(VENV)/.stamp-package ## The same, with the tools tests and linters need.
 
-packages: ## Install the Debian packages the tests use (as root; otherwise say what is missing).
+run-packages: ## Install the Debian packages that build and run a node (as root, or through sudo).
+	@tests/install-packages --run
+
+packages: ## The same, with those that the tests use.
 	@tests/install-packages
 
 # With bytecode: else each worker compiles all tests, and each process of a test what it imports of them.
-test: packages develop $(VENV)/.stamp-bytecode ## Run every test. ARGS: make test ARGS="tests/boot -k rollback".
-	@$(BIN)/python -m guest || echo 'Tests that boot a guest will fail.' >&2
-	@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal $(ARGS)
+define pytest
+@$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
+@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) --dist worksteal $(1) $(ARGS)
+endef
+
+test: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests, or all that ARGS names: make test ARGS="tests/boot -k rollback".
+	$(call pytest,--quick)
+
+test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the slow trials that make test leaves out.
+	$(call pytest,-m slow)
 
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare
@@ -137,7 +149,7 @@ $(VENV)/.stamp-develop: requirements-dev.lock $(VENV)/.stamp-runtime
 	@touch $@
 
 # npm may have come since the package was built without the page's libraries.
-ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(filter test,$(MAKECMDGOALS))),test)
+ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(if $(filter test test-slow,$(MAKECMDGOALS)),yes)),yes)
 .PHONY: $(VENV)/.stamp-package
 endif
 # editable_mode=compat: a plain path entry. The default import hook costs every start milliseconds.

@@ -25,7 +25,6 @@ DEADLINE = 300.0
 
 _FLAGS = (
     "--remote-debugging-pipe",
-    "--no-sandbox",  # It has none for root, and sees our own page alone.
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--disable-background-networking",
@@ -166,15 +165,25 @@ def chromium(folder: Path) -> Iterator[Browser]:
     """A browser that keeps its files in *folder*, and can reach 127.0.0.1 alone."""
     ours, theirs = socket.socketpair()
     ours.settimeout(DEADLINE)
-    start = 'exec chromium-headless-shell "$@" 3<&0 4<&0 </dev/null >/dev/null 2>&1'
-    with theirs:
+    start = 'exec chromium-headless-shell "$@" 3<&0 4<&0 </dev/null >/dev/null'
+    # Chromium has no sandbox for root, and refuses to start with one.
+    flags = (*_FLAGS, "--no-sandbox") if os.geteuid() == 0 else _FLAGS
+    folder.mkdir(parents=True, exist_ok=True)
+    log = folder / "stderr.log"
+    with theirs, log.open("wb") as stderr:
         process = subprocess.Popen(
-            ["sh", "-c", start, "sh", *_FLAGS, f"--user-data-dir={folder}"],
+            ["sh", "-c", start, "sh", *flags, f"--user-data-dir={folder}"],
             stdin=theirs.fileno(),
+            stderr=stderr,
             start_new_session=True,
         )
     with ours, process:
         try:
-            yield Browser(ours)
+            try:
+                browser = Browser(ours)
+            except (BenchError, ConnectionError) as error:
+                said = log.read_text(errors="replace")[:2000]
+                raise BenchError(f"chromium-headless-shell did not start: {said}") from error
+            yield browser
         finally:
             os.killpg(process.pid, signal.SIGKILL)

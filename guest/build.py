@@ -122,27 +122,16 @@ def _fetch(folder: Path, say: Callable[[str], None]) -> None:
     """Downloads the packages and unpacks of them what the guest is made of."""
     if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
         raise GuestError("The guest is made of Debian's packages, and this machine has no apt-get.")
-    image = _kernel_package()
-    if image is None and os.geteuid() == 0:
-        run("apt-get", "-q", "update")
-        image = _kernel_package()
-    if image is None:
-        raise GuestError(
-            f"apt knows no {KERNEL}. It is in Debian's main for amd64: "
-            "run 'apt-get update' as root, and look at the sources if that does not help."
-        )
-    say(f"Fetching {image}, {' and '.join(TOOLS)}")
     with tempfile.TemporaryDirectory(prefix="fetch-", dir=FOLDER) as name:
         new = Path(name)
         try:
-            run("apt-get", "-q", "download", image, *TOOLS, cwd=new)
+            _download(new, [], say)
         except GuestError:
-            # A list that is older than the mirror names files that are gone from it.
-            if os.geteuid() != 0:
-                raise
-            run("apt-get", "-q", "update")
-            image = _kernel_package() or image
-            run("apt-get", "-q", "download", image, *TOOLS, cwd=new)
+            # No package lists, or so old that their files left the mirror. Lists of its own need no root.
+            (new / "lists/partial").mkdir(parents=True)
+            own_lists = ["-o", f"Dir::State::Lists={new}/lists", "-o", f"Dir::Cache={new}"]
+            run("apt-get", "-q", *own_lists, "update")
+            _download(new, own_lists, say)
         whole = new / "whole"
         whole.mkdir()
         for package in new.glob("*.deb"):
@@ -154,15 +143,18 @@ def _fetch(folder: Path, say: Callable[[str], None]) -> None:
         whole.rename(folder)
 
 
-def _kernel_package() -> str | None:
+def _download(folder: Path, apt_options: list[str], say: Callable[[str], None]) -> None:
     shown = subprocess.run(
-        ["apt-cache", "depends", "--important", KERNEL],
+        ["apt-cache", *apt_options, "depends", "--important", KERNEL],
         capture_output=True,
         text=True,
         env={**os.environ, "LC_ALL": "C"},
     ).stdout
     found = re.search(r"Depends: (linux-image-\d\S*)", shown)
-    return found[1] if found else None
+    if found is None:
+        raise GuestError(f"apt knows no {KERNEL}. Add Debian's main for amd64 to apt's sources.")
+    say(f"Fetching {found[1]}, {' and '.join(TOOLS)}")
+    run("apt-get", "-q", *apt_options, "download", found[1], *TOOLS, cwd=folder)
 
 
 def _unpack(package: Path, folder: Path) -> None:

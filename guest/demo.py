@@ -9,7 +9,6 @@ import shlex
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import urllib.request
@@ -32,7 +31,7 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="novacron-demo-"))
     try:
-        _install_qemu()
+        _check_qemu()
         kernel, initrd = build(_say)
         if args.once:  # Otherwise a browser and a second terminal have to reach the node.
             isolate_network()
@@ -56,26 +55,12 @@ def _say(text: str) -> None:
     print(text, flush=True)
 
 
-def _install_qemu() -> None:
+def _check_qemu() -> None:
     missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
-    if not missing:
-        return
-    if os.geteuid() != 0 or not shutil.which("apt-get"):
+    if missing:
         raise GuestError(
-            f"QEMU runs the machines, and is not here. On Debian and Ubuntu: apt install {' '.join(missing)}"
+            f"QEMU is not installed. On Debian and Ubuntu: apt install {' '.join(missing)}"
         )
-    _say(f"Installing {' and '.join(missing)}")
-    install = (
-        f"apt-get -q update && apt-get -q install -y --no-install-recommends {' '.join(missing)}"
-    )
-    done = subprocess.run(
-        ["sh", "-c", install],
-        env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
-        capture_output=True,
-        text=True,
-    )
-    if done.returncode:
-        raise GuestError(f"apt-get failed:\n{done.stderr}")
 
 
 def _show(node: Node, kernel: Path, initrd: Path) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import os
 import signal
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from novacron.data_directory import DataDirectory
 from novacron.log import redaction
 from novacron.security.access.policy import RULES, Rule
 from tests.leaks import leak_check
+from tests.prerequisites import tmpfs
 
 # A test reads only the environment it sets itself. Done at import, because a test's own
 # subprocesses and session fixtures inherit what is here.
@@ -113,11 +113,6 @@ def repository() -> Path:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of one mebibyte. Mounting needs root, which the tests on CI have."""
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(disk)], check=True)
-    try:
+    """A file system of one mebibyte."""
+    with tmpfs(tmp_path / "disk", "1m") as disk:
         yield disk
-    finally:
-        subprocess.run(["umount", "--lazy", str(disk)], check=True)

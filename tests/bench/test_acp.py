@@ -14,9 +14,9 @@ from bench import acp, acp_scenarios
 from bench.acp_scenarios import Bottleneck, RoundTrips, carried, jain, settled
 from bench.amst_pair import write_random
 from bench.harness import BenchError
-from bench.lab.netns import obstacle
 from bench.lab.relay import wan
 from bench.lab_nodes import Site, nodes
+from tests.lab.privilege import needs_lab
 
 
 def test_jains_index_is_one_where_all_get_the_same_and_less_where_one_gets_most() -> None:
@@ -125,7 +125,7 @@ def test_a_path_that_makes_no_sense_is_refused(
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.skipif(obstacle() is not None, reason=obstacle() or "")
+@needs_lab
 def test_a_node_in_the_laboratory_sends_to_another_one_and_is_asked(
     tmp_path: Path, no_leaks: None
 ) -> None:
@@ -147,7 +147,7 @@ def test_a_node_in_the_laboratory_sends_to_another_one_and_is_asked(
         assert [entry.name for entry in tmp_path.iterdir()] == ["source"]
 
 
-@pytest.mark.skipif(obstacle() is not None, reason=obstacle() or "")
+@needs_lab
 def test_a_node_that_does_not_start_is_told_with_its_last_words(
     tmp_path: Path, no_leaks: None
 ) -> None:
@@ -157,7 +157,7 @@ def test_a_node_that_does_not_start_is_told_with_its_last_words(
             pass
 
 
-@pytest.mark.skipif(obstacle() is not None, reason=obstacle() or "")
+@needs_lab
 def test_acp_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None
 ) -> None:
@@ -175,7 +175,7 @@ def test_acp_prints_one_json_object_with_its_figures(
     assert min(result["rtt_ratio"][acp] for acp in ("off", "on")) >= 1
 
 
-@pytest.mark.skipif(obstacle() is not None, reason=obstacle() or "")
+@needs_lab
 def test_a_path_of_half_the_rate_has_a_queue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_leaks: None
 ) -> None:

@@ -11,7 +11,7 @@ import pytest
 from bench import __main__ as entry
 from bench import amst_wan
 from bench.amst_wan import Cell, seconds_to
-from bench.lab.netns import obstacle
+from tests.lab.privilege import needs_lab
 
 MBIT = 125_000
 
@@ -100,7 +100,7 @@ def test_a_grid_that_makes_no_sense_is_refused(
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.skipif(obstacle() is not None, reason=obstacle() or "")
+@needs_lab
 def test_amst_wan_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None
 ) -> None:

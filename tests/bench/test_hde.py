@@ -14,7 +14,7 @@ from bench.harness import BenchError
 from bench.hde_data import MIB, Dataset, write_dirty
 from bench.hde_link import KINDS, SHORT, Place, parse_kinds, standing
 from bench.hde_pair import ADAPTIVE, ALONE, FIXED, Moved, paired
-from bench.lab.netns import obstacle
+from tests.lab.privilege import needs_lab
 
 LOOPBACK = SHORT["loopback"]
 DEADLINE = 120.0
@@ -149,7 +149,7 @@ def test_a_way_that_fails_is_reported_and_the_others_are_measured(
     assert (row["data"], row["link"], row["rounds"]) == ("dirty-8", "loopback", 1)
 
 
-@pytest.mark.skipif(obstacle() is not None, reason=obstacle() or "")
+@needs_lab
 @pytest.mark.parametrize("name", ["10m", "1g"])
 def test_a_link_with_a_rate_holds_what_is_sent_to_it(
     name: str, data: Dataset, tmp_path: Path, no_leaks: None

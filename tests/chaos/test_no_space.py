@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ from bench.servers.postgresql import PostgreSQL
 from tests.chaos.faults import no_room
 from tests.chaos.nodes import start_node
 from tests.chaos.test_under_load import UNABLE, WHOLE, WRITE, Loaded, statuses
+from tests.prerequisites import tmpfs
 
 SIZE = "192m"
 """A new cluster of PostgreSQL takes some 60 MB; a segment of its log is 16 MB."""
@@ -22,15 +22,13 @@ SIZE = "192m"
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    place = Path(tempfile.mkdtemp(prefix="novacron-small-", dir="/tmp"))
-    place.chmod(0o755)  # the server has a user of its own
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "tmpfs", str(place)], check=True)
-    try:
+    # Not below tmp_path, which is closed to the server's own user.
+    with (
+        tempfile.TemporaryDirectory(prefix="novacron-small-", dir="/tmp") as name,
+        tmpfs(Path(name), SIZE) as place,
+    ):
         (place / "server").mkdir()
         yield place
-    finally:
-        subprocess.run(["umount", "--lazy", str(place)], check=True)
-        place.rmdir()
 
 
 def test_a_full_disk_below_postgresql_loses_nothing_and_is_over_when_there_is_room(

@@ -156,6 +156,7 @@ def test_a_directory_is_called_one(node: Booted, tmp_path: Path) -> None:
     assert "that is a directory" in node.run("database", "backup", str(tmp_path), fails=1)
 
 
+@pytest.mark.root("mounts a file system")
 def test_a_full_disk_leaves_no_backup_and_says_so(node: Booted, tmp_path: Path) -> None:
     change(
         database(node),
@@ -340,6 +341,7 @@ def test_a_pending_migration_is_shown_and_run_with_a_copy_made_before(
     assert "database.migrate" in node.actions()
 
 
+@pytest.mark.root("mounts a file system")
 def test_a_full_disk_stops_a_restoration_and_changes_nothing(node: Booted, tmp_path: Path) -> None:
     change(
         database(node),

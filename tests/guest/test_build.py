@@ -25,6 +25,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "guest"
 
 
+@pytest.mark.root("creates a device file")
 def test_an_archive_holds_folders_files_links_and_devices(tmp_path: Path) -> None:
     archive = Archive()
     archive.file("a/b/hello", b"hello\n", executable=True)

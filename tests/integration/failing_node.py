@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.integration.fork_server import Boot
+from tests.prerequisites import require_root
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODE_ID = "5f0c9e1a-7b3d-4c52-9a41-0d6e8f2b7c35"
@@ -91,16 +92,19 @@ class Scene:
 
     def as_nobody(self) -> None:
         """Run as an ordinary user, who gets the scene's directory for his own."""
+        require_root("runs a node as another user")
         self.prefix = _AS_NOBODY
         os.chown(self.root, NOBODY, NOBODY)
 
     def without_privileges(self) -> None:
         """Run as root in name alone: what belongs to others is closed to it, as to any user."""
+        require_root("drops the capabilities of a node")
         self.prefix = ("setpriv", "--inh-caps=-all", "--bounding-set=-all")
 
     def on_file_system(self, options: str) -> None:
         """Run with a memory file system on the data directory, in a mount namespace of the node's
         own, so that nothing stays mounted whatever becomes of the test."""
+        require_root("mounts a file system")
         self.data.mkdir(exist_ok=True)
         self.prefix = (
             "unshare",

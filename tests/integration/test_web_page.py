@@ -11,12 +11,14 @@ import pytest
 
 from bench.api_page import show_many
 from bench.browser import Browser, chromium
+from bench.harness import BenchError
 from bench.processes import free_port
 from guest.build import APPEND, READY, build
 from novacron.api.operations.answers import PredictedLink
 from novacron.data_directory import DataDirectory
 from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, Pair, sparse_image
+from tests.prerequisites import unavailable
 from tests.vm.launching import nothing_left
 
 MARKUP = """=1+1 <img src=x> "it's" &amp;"""
@@ -24,7 +26,15 @@ MARKUP = """=1+1 <img src=x> "it's" &amp;"""
 
 @pytest.fixture
 def browser(tmp_path: Path) -> Iterator[Browser]:
-    with chromium(tmp_path / "browser") as opened:
+    with ExitStack() as stack:
+        try:
+            opened = stack.enter_context(chromium(tmp_path / "browser"))
+        except BenchError as error:
+            if "sandbox" in str(error):
+                unavailable(
+                    "Chromium's sandbox needs user namespaces, or the package chromium-sandbox"
+                )
+            raise
         yield opened
         assert not opened.faults
 

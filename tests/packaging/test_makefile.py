@@ -29,6 +29,9 @@ def checkout(tmp_path: Path, repository: Path) -> Path:
     folder.mkdir()
     for name in ("Makefile", "pyproject.toml", "setup.py", "requirements.lock"):
         shutil.copy(repository / name, folder)
+    (folder / "tests").mkdir()
+    (folder / "tests/install-packages").write_text("#!/bin/sh\n")
+    (folder / "tests/install-packages").chmod(0o755)
     return folder
 
 
@@ -139,6 +142,15 @@ def test_a_signal_stops_the_node_in_order_before_make_ends(
         process.send_signal(number)
     output, _ = process.communicate(timeout=120)
     assert "stopped in order" in output
+
+
+@pytest.mark.parametrize(("target", "scope"), [("run", " --run"), ("test", ""), ("test-slow", "")])
+def test_packages_are_installed_before_anything_is_built(
+    checkout: Path, repository: Path, target: str, scope: str
+) -> None:
+    shutil.copy(repository / "requirements-dev.lock", checkout)
+    done = make(checkout, "--dry-run", target)
+    assert done.stdout.splitlines()[0] == f"tests/install-packages{scope}"
 
 
 def test_an_old_python_is_refused_by_name(checkout: Path) -> None:

@@ -85,8 +85,8 @@ def file_is_a_directory(scene: Scene) -> None:
 def file_not_permitted(scene: Scene) -> None:
     path = scene.configuration("api: {port: 0}\n")
     path.chmod(0o600)
-    os.chown(path, NOBODY, NOBODY)
     scene.without_privileges()
+    os.chown(path, NOBODY, NOBODY)
 
 
 def latin_file(scene: Scene) -> None:

@@ -1,6 +1,5 @@
 """Real guests: reached, stopped as they like it, and paused while their disk is full."""
 
-import subprocess
 from base64 import b64encode
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from novacron.orchestration.requests import Execute, OfVm, ReadLog, StopVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
 from tests.orchestration.hosts import MIB, boot, create, ended, run, state, until
+from tests.prerequisites import tmpfs
 
 
 async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_asked(host):
@@ -73,8 +73,5 @@ async def test_a_machine_whose_disk_is_full_pauses_once_and_goes_on_once(host, s
 @pytest.fixture
 def small_pool(tmp_path):
     """A file system of its own with 160 MiB."""
-    place = tmp_path / "small"
-    place.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=160m", "tmpfs", place], check=True)
-    yield place
-    subprocess.run(["umount", "--lazy", place], check=True)
+    with tmpfs(tmp_path / "small", "160m") as place:
+        yield place

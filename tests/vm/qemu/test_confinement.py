@@ -27,7 +27,7 @@ from novacron.vm.storage.qemu_img import create
 from tests.vm.launching import nothing_left
 
 MIB = 1024**2
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can run QEMU as another user")
+as_root = pytest.mark.root("runs QEMU as another user")
 
 
 @pytest.fixture

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
-import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +15,7 @@ from novacron.dwcp.errors import NoSpaceError, TargetWriteError
 from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
+from tests.prerequisites import tmpfs
 
 MakeCertificates = Callable[[int], Certificates]
 
@@ -43,24 +42,12 @@ async def test_a_receiver_that_is_full_says_so_before_anything_moves(
         assert nodes.b.parts() == []
 
 
-@contextmanager
-def small_file_system(directory: Path, size: int) -> Iterator[None]:
-    directory.mkdir(exist_ok=True)
-    mount = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)]
-    if subprocess.run(mount, capture_output=True).returncode:
-        pytest.skip("file systems cannot be mounted here")
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "-l", str(directory)], check=True)
-
-
 async def test_a_disk_that_fills_up_meanwhile_fails_clearly_and_gets_its_room_back(
     tmp_path: Path, certificates: MakeCertificates
 ) -> None:
     source = random_file(tmp_path / "f", 100 * CHUNK)
     small = tmp_path / "small"
-    with small_file_system(small, 200 * CHUNK):
+    with tmpfs(small, 200 * CHUNK):
         async with pair(tmp_path, certificates, directories=(str(small),)) as nodes:
             other = random_file(small / "other", CHUNK)
             kept = digest(other)
@@ -93,7 +80,7 @@ async def test_what_does_not_fit_leaves_the_node_its_reserve(
     if sparse:
         os.truncate(source, 1000 * CHUNK)
     small, reserve = tmp_path / "b", 60 * CHUNK
-    with small_file_system(small, 120 * CHUNK):
+    with tmpfs(small, 120 * CHUNK):
         async with pair(tmp_path, certificates, reserve_bytes=reserve) as nodes:
             nodes.wires.faults.chunk_delay = 0.01
             transfer = await nodes.send(source)
