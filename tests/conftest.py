@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import settings
+from trio.testing import MockClock
 
 from novacron.data_directory import DataDirectory
 from novacron.log import redaction
@@ -96,6 +97,12 @@ def peer_methods(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
             monkeypatch.setitem(RULES, method, Rule(None, node=True))
 
     return allow
+
+
+@pytest.fixture
+def steered_clock() -> MockClock:
+    """Trio's clock, at the real pace until :func:`tests.clocks.slowed` changes it."""
+    return MockClock(rate=1)
 
 
 @pytest.fixture

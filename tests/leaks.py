@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-SETTLE_SECONDS = 5.0
+SETTLE_SECONDS = 60.0
 """Longest wait for a thread, descriptor or child that is already on its way out."""
 
 

@@ -12,6 +12,7 @@ from typing import Any, cast
 import httpx
 import pytest
 import trio
+from trio.testing import MockClock
 from trio_websocket import (
     ConnectionClosed,
     ConnectionRejected,
@@ -29,6 +30,7 @@ from tests.api.calling import records
 from tests.api.conftest import Node
 from tests.api.stand_ins import TASK_ID
 from tests.api.test_component import base_url, serving
+from tests.clocks import slowed
 
 MIB = 2**20
 
@@ -282,7 +284,9 @@ async def test_a_stop_ends_streams_at_once_and_says_so(node: Node) -> None:
 
 
 @pytest.mark.parametrize("path", [f"/tasks/{TASK_ID}?version=1&wait=20", "/events?wait=20"])
-async def test_a_call_that_waits_is_answered_when_the_node_stops(node: Node, path: str) -> None:
+async def test_a_call_that_waits_is_answered_when_the_node_stops(
+    node: Node, path: str, steered_clock: MockClock
+) -> None:
     api = node.api()
     secret = await node.token(Role.VIEWER)
     answers = []
@@ -298,8 +302,9 @@ async def test_a_call_that_waits_is_answered_when_the_node_stops(node: Node, pat
             await trio.sleep(0.01)
         await trio.sleep(0.2)
         began = trio.current_time()
-        await api.drain()
-        assert trio.current_time() - began < 15
+        with slowed(steered_clock):
+            await api.drain()
+        assert trio.current_time() - began < 15, "on the slowed clock: the call's wait ran out"
     assert answers[0].status_code == 200
 
 

@@ -14,17 +14,19 @@ TICK = 10_000_000
 
 def test_the_start_lies_between_the_clock_readings_around_the_fork() -> None:
     script = (
-        "from novacron.boot.process_start import process_start as p; s = p();"
-        "print(s.monotonic, s.wall, s.uncertainty)"
+        "from novacron.boot.process_start import process_start as p; from time import monotonic;"
+        "began = monotonic(); s = p(); print(s.monotonic, s.wall, s.uncertainty, monotonic() - began)"
     )
     before = time.monotonic(), time.time()
     with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE) as child:
         after = time.monotonic(), time.time()
         output, _ = child.communicate(timeout=120)
-    monotonic, wall, uncertainty = map(float, output.split())
+    monotonic, wall, uncertainty, reading_seconds = map(float, output.split())
     # One tick of slack: a child that slept before it read its clocks is known to a tick only.
-    assert before[0] - 0.011 <= monotonic <= after[0] + 0.011
-    assert before[1] - 0.011 <= wall <= after[1] + 0.011
+    # One that is held up between two readings is off by that much.
+    slack = 0.011 + reading_seconds
+    assert before[0] - slack <= monotonic <= after[0] + slack
+    assert before[1] - slack <= wall <= after[1] + slack
     assert 0.0 <= uncertainty <= 0.01
 
 

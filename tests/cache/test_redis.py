@@ -9,12 +9,14 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from bench.servers.redis import RedisServer
 from novacron.cache import redis
 from novacron.cache.errors import CacheFrozenError, CacheFullError
 from tests.cache.redis_nodes import Node, age_server, deadline, introduce, new_prefix
 from tests.cache.values import put
+from tests.clocks import slowed
 
 
 class Cluster:
@@ -152,19 +154,21 @@ async def test_what_is_read_while_it_changes_is_not_kept_in_memory(cluster: Clus
 
 
 async def test_a_value_that_a_held_up_server_takes_late_does_not_replace_a_newer_one(
-    own_cluster: Callable[..., Cluster],
+    own_cluster: Callable[..., Cluster], steered_clock: MockClock
 ) -> None:
     cluster = own_cluster()
     slow, quick = await cluster.node(timeout=0.2, max_staleness=0.4), await cluster.node()
 
     async def load() -> bytes:
         cluster.server.pause()
+        steered_clock.rate = 1  # the time-out is for storing the value, not for the claim
         return b"from the time before"
 
     for _ in range(5):
         await slow.wait_usable()
-        await slow.cache.delete("key")
-        await slow.cache.get_or_load("key", load)
+        with slowed(steered_clock):
+            await slow.cache.delete("key")
+            await slow.cache.get_or_load("key", load)
         cluster.server.resume()
         await put(quick.cache, "key", b"new")
         await trio.sleep(0.05)

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from bench.processes import free_port
 from bench.proxy import Proxy
@@ -28,6 +29,7 @@ from novacron.cache.redis_errors import RIGHTS, Refusal
 from novacron.config.schema import RedisSettings
 from tests.cache.redis_nodes import Node
 from tests.cache.values import put
+from tests.clocks import slowed
 
 BEAT = (b"SET", b"nc:beat", b"", b"PX", 1)
 
@@ -318,11 +320,14 @@ async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
         assert await node.ask((b"PING",)) is None, "it has stopped"
 
 
-async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to() -> None:
+async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to(
+    steered_clock: MockClock,
+) -> None:
     with trio.fail_after(120), RedisServer() as server:
         node = client(at(server.port), within=0.3)
         async with trio.open_nursery() as nursery:
-            await nursery.start(node.run, BEAT)
+            with slowed(steered_clock):
+                await nursery.start(node.run, BEAT)
             server.pause()
             assert await node.ask((b"PING",)) is None
             assert not node.usable
@@ -333,5 +338,6 @@ async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to() -
             server.resume()
             while not node.usable:
                 await trio.sleep(0.01)
-            assert await node.ask((b"PING",)) == [b"PONG"]
+            with slowed(steered_clock):
+                assert await node.ask((b"PING",)) == [b"PONG"]
             nursery.cancel_scope.cancel()

@@ -49,7 +49,7 @@ async def two_nodes(database: Cluster, redis: RedisServer, *, bound: float) -> A
             store = await stack.enter_async_context(postgresql_store(settings))
             if number == 0:
                 await store.execute(table_of_tokens())
-            node = Node(prefix, redis.port, max_staleness=STALENESS, timeout=0.5)
+            node = Node(prefix, redis.port, max_staleness=STALENESS)
             cache = await stack.enter_async_context(node.connected())
             caches.append(node)
             tokens.append(ClusterTokens(Shared(store), cache, bound))

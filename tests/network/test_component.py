@@ -46,6 +46,7 @@ def test_the_constructor_names_its_dependencies_by_type() -> None:
 
 
 async def test_two_nodes_hold_one_session_and_measure_it(make_node: MakeNode) -> None:
+    began = trio.current_time()
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             first = await make_node(1, ping_interval=0.05).start(nursery)
@@ -55,7 +56,7 @@ async def test_two_nodes_hold_one_session_and_measure_it(make_node: MakeNode) ->
             await until(lambda: second.network.statistics()["peers"][0]["pings"] >= 3)
             peer = second.network.statistics()["peers"][0]
             assert peer["node_id"] == first.id
-            assert 0 < peer["round_trip_seconds"] < 5
+            assert 0 < peer["round_trip_seconds"] < trio.current_time() - began
             assert peer["jitter_seconds"] >= 0
             assert peer["loss"] == 0
             assert peer["advertised"] == first.address

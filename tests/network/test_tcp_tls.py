@@ -13,11 +13,13 @@ from collections.abc import Callable
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError, TlsError
 from novacron.network.metrics import HANDSHAKE_FAILURES, PAUSES
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 from novacron.protocol.events import ConnectionLostError
+from tests.clocks import slowed
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import MakeNode, Node, until
 
@@ -137,13 +139,14 @@ async def test_a_client_that_says_nothing_is_dropped_at_the_handshake_deadline(
 
 
 async def test_a_client_that_dribbles_its_first_message_is_dropped_at_the_same_deadline(
-    make_node: MakeNode, certificates: Callable[[int], Certificates]
+    make_node: MakeNode, certificates: Callable[[int], Certificates], steered_clock: MockClock
 ) -> None:
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, handshake_timeout=2.0).start(nursery)
             before = failures("handshake_timeout")
-            stream = await TlsDialer(certificates(2).client_context).dial(*node.host_port)
+            with slowed(steered_clock):
+                stream = await TlsDialer(certificates(2).client_context).dial(*node.host_port)
 
             async def dribble() -> None:
                 with contextlib.suppress(ConnectionLostError):

@@ -198,11 +198,11 @@ def test_a_statement_that_takes_long_is_waited_for(world: World) -> None:
 def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    world = World(cluster, tmp_path / "node", query_timeout=1.0)
-    quick = world.settings.postgresql.model_copy(update={"connect_timeout": 2.0})
-    world.settings = world.settings.model_copy(update={"postgresql": quick})
+    world = World(cluster, tmp_path / "node")
     world.operations.migrate(quiet)
     world.fill(20_000)
+    quick = world.settings.postgresql.model_copy(update={"connect_timeout": 2.0})
+    world.settings = world.settings.model_copy(update={"postgresql": quick, "query_timeout": 1.0})
     target = tmp_path / "backup"
     target.mkdir()
     paused = False

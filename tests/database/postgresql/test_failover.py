@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from bench.proxy import Proxy
 from bench.servers.postgresql import PostgreSQL
@@ -32,6 +33,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
 )
 from novacron.errors import DatabaseError
+from tests.clocks import slowed
 from tests.contracts.check_store import INSERT, TABLE, item
 from tests.database.postgresql.test_store import open_store
 from tests.database.support import Bench, held_connection
@@ -197,17 +199,19 @@ async def test_a_node_moves_by_itself_to_a_server_that_was_promoted_beside_a_liv
 
 
 async def test_a_commit_that_no_standby_confirms_is_not_acknowledged_and_has_the_node_look_around(
-    world: World,
+    world: World, steered_clock: MockClock
 ) -> None:
     pair = world.pair
     async with world.opened(query_timeout=0.5) as store:
-        await store.execute(TABLE)
+        with slowed(steered_clock):
+            await store.execute(TABLE)
         await in_thread(pair.part)
         with pytest.raises(DatabaseOutcomeUnknownError, match="its standby has not"):
             await store.execute(INSERT, item(1))
         with pytest.raises(DatabaseOutcomeUnknownError), trio.move_on_after(0.2):
             await store.execute(INSERT, item(3), within=10.0)
-        assert await store.fetch_one("SELECT count(*) FROM item") == (2,)
+        with slowed(steered_clock):
+            assert await store.fetch_one("SELECT count(*) FROM item") == (2,)
         # Nothing of it is where the standby takes over; the node has found that out by itself.
         await in_thread(pair.promote)
         written = await write_when_possible(store, 100)

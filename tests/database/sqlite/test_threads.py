@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
+from trio.testing import MockClock
 
 from novacron.database.sqlite import store as module
 from novacron.database.sqlite.connection import Connection
@@ -24,6 +25,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
     Value,
 )
+from tests.clocks import slowed
 from tests.database.sqlite.test_store import ENDLESS, new_store
 from tests.database.sqlite.test_together import all_at_once, ids
 from tests.database.support import busy_writer
@@ -145,7 +147,9 @@ def test_a_store_serves_a_second_run_of_the_loop(tmp_path: Path) -> None:
 # --- What a caller is told, and what is left of it -----------------------------------------------
 
 
-async def test_one_that_waited_and_then_ran_too_long_is_told_so(store: SqliteStore) -> None:
+async def test_one_that_waited_and_then_ran_too_long_is_told_so(
+    store: SqliteStore, steered_clock: MockClock
+) -> None:
     caught: list[str] = []
     let_go = hanging(store)
 
@@ -156,9 +160,10 @@ async def test_one_that_waited_and_then_ran_too_long_is_told_so(store: SqliteSto
 
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            async with busy_writer(store):
-                nursery.start_soon(endless)
-                await trio.testing.wait_all_tasks_blocked()
+            with slowed(steered_clock):
+                async with busy_writer(store):
+                    nursery.start_soon(endless)
+                    await trio.testing.wait_all_tasks_blocked()
             # SQLite looks up only when the loop has told it to stop, too.
             await trio.sleep(1.0)
             let_go.set()

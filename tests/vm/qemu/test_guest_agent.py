@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 from outcome import Outcome, acapture
+from trio.testing import MockClock
 
 from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.qemu import guest_agent
@@ -64,7 +65,7 @@ async def _run(path: Path, silent: set[int], within: float) -> guest_agent.Ended
 
 
 async def test_a_guest_that_is_busy_with_a_program_may_be_silent_for_a_while(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(GuestAgent.call, "__defaults__", (0.5,))
     ended = await _run(tmp_path / "agent", {2, 3}, within=60)
@@ -72,7 +73,7 @@ async def test_a_guest_that_is_busy_with_a_program_may_be_silent_for_a_while(
 
 
 async def test_a_program_that_outlasts_its_time_is_told_so(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(GuestAgent.call, "__defaults__", (0.1,))
     with pytest.raises(VmUnresponsiveError, match="make has not ended in web"):

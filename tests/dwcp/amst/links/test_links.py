@@ -9,12 +9,14 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from novacron.dwcp.amst.links import registry
 from novacron.dwcp.amst.links.metrics import LINKS_ENDED, STREAMS
 from novacron.dwcp.errors import LinkLostError, LinkRefusedError, PeerUnreachableError
 from novacron.network.errors import PeerUnknownError
 from novacron.network.session import PeerSession
+from tests.clocks import slowed
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
 from tests.network.conftest import Node, until
@@ -333,12 +335,15 @@ async def test_a_link_outlives_the_loss_of_all_its_connections(make_side: MakeSi
         assert peer_link(a) is link
 
 
-async def test_a_link_without_connections_for_too_long_is_given_up(make_side: MakeSide) -> None:
+async def test_a_link_without_connections_for_too_long_is_given_up(
+    make_side: MakeSide, steered_clock: MockClock
+) -> None:
     a, b = make_side(1, link_timeout=3.0), make_side(2)
     async with sides(a, b):
-        link = await a.links.link_to(b.node.address)
-        other = await until(lambda: peer_link(b))
-        await until(lambda: a.supervisor()._open)
+        with slowed(steered_clock):
+            link = await a.links.link_to(b.node.address)
+            other = await until(lambda: peer_link(b))
+            await until(lambda: a.supervisor()._open)
         b.relay.refuses = True
         b.relay.cut()
         with pytest.raises(LinkLostError) as caught:
@@ -349,9 +354,10 @@ async def test_a_link_without_connections_for_too_long_is_given_up(make_side: Ma
         assert caught.value.retryable
         await until(lambda: not len(a.links) and not len(b.links))
         b.relay.refuses = False
-        again = await a.links.link_to(b.id)
-        assert again is not link
-        await move(again, await until(lambda: peer_link(b)), 100_000)
+        with slowed(steered_clock):
+            again = await a.links.link_to(b.id)
+            assert again is not link
+            await move(again, await until(lambda: peer_link(b)), 100_000)
 
 
 async def test_failures_slow_the_dialling_down_and_are_counted_once_a_round(

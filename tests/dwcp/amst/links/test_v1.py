@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 import trio
 import trio.testing
+from trio.testing import MockClock
 
 from novacron.dwcp.amst.links import wire
 from novacron.dwcp.amst.links.v1.link import LinkMisuseError, V1Link
@@ -19,6 +20,7 @@ from novacron.dwcp.amst.links.v1.objects import ReceivingObject
 from novacron.dwcp.amst.links.wire import Ack, AckKind, FrameType
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
+from tests.clocks import SLOWED_RATE, slowed
 from tests.dwcp.amst.v1_peer import CHUNK, PATIENCE, Peer, opened, receive, send
 from tests.network.memory import memory_stream_pair
 
@@ -67,7 +69,7 @@ async def test_a_peer_that_acknowledges_nothing_loses_the_link() -> None:
             await moving.wait()
 
 
-async def test_a_peer_that_moves_slowly_keeps_it() -> None:
+async def test_a_peer_that_moves_slowly_keeps_it(mock_clock: MockClock) -> None:
     async with opened(patience=2.0) as (link, peer):
         moving, target = receive(link, CHUNK)
         data = os.urandom(CHUNK)
@@ -75,19 +77,22 @@ async def test_a_peer_that_moves_slowly_keeps_it() -> None:
         frame = peer.frame(FrameType.DATA, payload, object=1, raw_size=CHUNK)
         for begin in range(0, len(frame), 8192):
             await peer.stream.send_all(frame[begin : begin + 8192])
-            await trio.sleep(0.3)  # more than the patience for all of it
+            await trio.testing.wait_all_tasks_blocked()
+            mock_clock.jump(0.3)  # more than the patience for all of it
+        mock_clock.rate = SLOWED_RATE
         await moving.wait()
         assert target == data
 
 
-async def test_silence_while_nothing_is_under_way_is_no_failure() -> None:
+async def test_silence_while_nothing_is_under_way_is_no_failure(steered_clock: MockClock) -> None:
     async with opened(patience=0.5) as (link, peer):
         moving, target = receive(link, CHUNK)
         with trio.move_on_after(1.5) as scope:
             await link.wait_ended()
         assert scope.cancelled_caught
-        await peer.say_chunk(0, b"x" * CHUNK)
-        await moving.wait()
+        with slowed(steered_clock):
+            await peer.say_chunk(0, b"x" * CHUNK)
+            await moving.wait()
         assert target == b"x" * CHUNK
 
 

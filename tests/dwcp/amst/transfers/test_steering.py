@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import DeadlineError, TransferCancelledError
 from novacron.dwcp.pba.service import Pba
+from tests.clocks import slowed
 from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.network.conftest import until
@@ -114,12 +116,15 @@ async def test_a_transfer_is_cancelled_at_the_receiver_while_the_sender_is_away(
 
 
 async def test_a_failed_transfer_is_cancelled_to_remove_what_is_partial(
-    tmp_path: Path, certificates: MakeCertificates
+    tmp_path: Path, certificates: MakeCertificates, steered_clock: MockClock
 ) -> None:
     source = random_file(tmp_path / "f", 60 * CHUNK)
     async with pair(tmp_path, certificates) as nodes:
-        nodes.wires.faults.chunk_delay = 0.1
-        transfer = await nodes.send(source, deadline_seconds=2.0)
+        nodes.wires.faults.chunk_delay = 0.01
+        with slowed(steered_clock):
+            transfer = await nodes.send(source, deadline_seconds=2.0)
+            await nodes.wait_moved(transfer, CHUNK)
+            nodes.wires.faults.chunk_delay = 0.1
         with pytest.raises(DeadlineError):
             await transfer.wait()
         await nodes.wait_state(nodes.received(), "failed")
@@ -129,12 +134,15 @@ async def test_a_failed_transfer_is_cancelled_to_remove_what_is_partial(
 
 
 async def test_a_deadline_ends_a_transfer_and_what_came_is_kept(
-    tmp_path: Path, certificates: MakeCertificates
+    tmp_path: Path, certificates: MakeCertificates, steered_clock: MockClock
 ) -> None:
     source = random_file(tmp_path / "f", 60 * CHUNK)
     async with pair(tmp_path, certificates) as nodes:
-        nodes.wires.faults.chunk_delay = 0.1
-        transfer = await nodes.send(source, deadline_seconds=2.0)
+        nodes.wires.faults.chunk_delay = 0.01
+        with slowed(steered_clock):
+            transfer = await nodes.send(source, deadline_seconds=2.0)
+            await nodes.wait_moved(transfer, CHUNK)
+            nodes.wires.faults.chunk_delay = 0.1
         with pytest.raises(DeadlineError, match="deadline"):
             await transfer.wait()
         moved = view_of(transfer).bytes_moved

@@ -1,0 +1,26 @@
+"""A clock for tests in which a short time-out must strike at one point, and not before.
+
+Without threads, processes or TCP, take Trio's ``autojump_clock``. With them that clock would jump
+while they work. Such a test takes ``steered_clock`` as an argument, and slows it down wherever a
+busy machine could run into the time-out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from trio.testing import MockClock
+
+SLOWED_RATE = 1 / 30
+"""Not zero: loops that poll have to go on."""
+
+
+@contextmanager
+def slowed(clock: MockClock) -> Iterator[None]:
+    """Within the block, each of Trio's time-outs and sleeps takes thirty times as long."""
+    clock.rate = SLOWED_RATE
+    try:
+        yield
+    finally:
+        clock.rate = 1
