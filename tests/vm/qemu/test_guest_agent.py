@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 from pathlib import Path
 
@@ -11,15 +12,17 @@ import trio
 from outcome import Outcome, acapture
 from trio.testing import MockClock
 
-from novacron.vm.errors import VmUnresponsiveError
+from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu import guest_agent
 from novacron.vm.qemu.guest_agent import GuestAgent
 
 
 class Agent:
-    """Says nothing in the conversations whose numbers are in *silent*."""
+    """Says nothing in the conversations whose numbers are in *silent*, and answers the commands in
+    *lines* with those bytes."""
 
-    def __init__(self, silent: set[int]) -> None:
+    def __init__(self, silent: set[int], lines: dict[str, bytes] | None = None) -> None:
+        self._lines = lines or {}
         self._silent = silent
         self._conversations = 0
 
@@ -32,7 +35,8 @@ class Agent:
             while True:
                 connection, _ = await listening.accept()
                 self._conversations += 1
-                await self._converse(trio.SocketStream(connection))
+                with contextlib.suppress(trio.BrokenResourceError):
+                    await self._converse(trio.SocketStream(connection))
 
     async def _converse(self, stream: trio.SocketStream) -> None:
         async with stream:
@@ -42,9 +46,13 @@ class Agent:
                 return
             async for data in stream:
                 for line in data.replace(b"\xff", b"").splitlines():
-                    await stream.send_all(
-                        json.dumps({"return": _answer(json.loads(line))}).encode() + b"\n"
-                    )
+                    request = json.loads(line)
+                    usual = _returns(_answer(request))
+                    await stream.send_all(self._lines.get(request["execute"], usual) + b"\n")
+
+
+def _returns(value: object) -> bytes:
+    return json.dumps({"return": value}).encode()
 
 
 def _answer(request: dict[str, object]) -> object:
@@ -78,3 +86,102 @@ async def test_a_program_that_outlasts_its_time_is_told_so(
     monkeypatch.setattr(GuestAgent.call, "__defaults__", (0.1,))
     with pytest.raises(VmUnresponsiveError, match="make has not ended in web"):
         await _run(tmp_path / "agent", set(range(2, 1000)), within=1)
+
+
+NICS = "guest-network-get-interfaces"
+
+
+async def _ask(path: Path, command: str, line: bytes) -> object:
+    """What the call that sends *command* makes of *line* as the answer."""
+    agent = GuestAgent(path, "web")
+    async with trio.open_nursery() as nursery:
+        await nursery.start(Agent(set(), {command: line}).serve, path)
+        if command == NICS:
+            outcome = await acapture(agent.interfaces)
+        elif command == "guest-sync-delimited":
+            outcome = await acapture(agent.answers, 0.2)
+        else:
+            outcome = await acapture(agent.run, ["make"], None, 60)
+        nursery.cancel_scope.cancel()
+    return outcome.unwrap()
+
+
+NO_ANSWERS = {
+    "number": b"7",
+    "null": b"null",
+    "list": b'["error"]',
+    "text": b"login:",
+    "binary": b"\xfe\x00\x80",
+    "empty object": b"{}",
+    "error without reason": b'{"error": 7}',
+    "reason is a number": b'{"error": {"desc": 7}}',
+    "result is a number": _returns(7),
+    "deep": b"[" * 90_000,
+    "wide": _returns([{"name": "eth0"}] * guest_agent.MAX_JSON_VALUES),
+}
+
+
+@pytest.mark.parametrize("command", [NICS, "guest-exec", "guest-exec-status"])
+@pytest.mark.parametrize("name", NO_ANSWERS)
+async def test_an_answer_outside_the_protocol_counts_as_no_agent(
+    tmp_path: Path, command: str, name: str
+) -> None:
+    with pytest.raises(VmUnresponsiveError, match="invalid answer"):
+        await _ask(tmp_path / "agent", command, NO_ANSWERS[name])
+
+
+async def test_a_guest_that_answers_the_handshake_with_anything_else_has_no_agent(
+    tmp_path: Path,
+) -> None:
+    lines = b"\n".join(line for name, line in NO_ANSWERS.items() if name != "wide")
+    assert await _ask(tmp_path / "agent", "guest-sync-delimited", lines) is False
+
+
+@pytest.mark.parametrize(
+    ("command", "result"),
+    [
+        (NICS, [7]),
+        (NICS, [{}]),
+        (NICS, [{"name": "eth0", "ip-addresses": 7}]),
+        (NICS, [{"name": "eth0", "ip-addresses": [{"ip-address": "\x1b[2J"}]}]),
+        (NICS, [{"name": "eth0", "ip-addresses": [{"ip-address": "\ud800"}]}]),
+        (NICS, [{"name": "eth0", "statistics": []}]),
+        *(
+            (NICS, [{"name": "eth0", "statistics": {"rx-bytes": count}}])
+            for count in ("1", -1, 2**2000, float("nan"))
+        ),
+        ("guest-exec", {}),
+        ("guest-exec", {"pid": "7"}),
+        ("guest-exec-status", {}),
+        ("guest-exec-status", {"exited": True, "exitcode": 2**70}),
+        ("guest-exec-status", {"exited": True, "signal": "KILL"}),
+        ("guest-exec-status", {"exited": True, "out-data": 7}),
+        ("guest-exec-status", {"exited": True, "out-data": "a"}),
+    ],
+)
+async def test_a_result_with_an_invalid_field_counts_as_no_agent(
+    tmp_path: Path, command: str, result: object
+) -> None:
+    with pytest.raises(VmUnresponsiveError, match="invalid answer"):
+        await _ask(tmp_path / "agent", command, _returns(result))
+
+
+async def test_interfaces_are_read_and_their_addresses_bounded(tmp_path: Path) -> None:
+    def nic(name: str, *addresses: str) -> dict[str, object]:
+        listed = [{"ip-address": one, "prefix": 24} for one in addresses]
+        return {"name": name, "ip-addresses": listed, "statistics": {"rx-bytes": 5, "tx-bytes": 6}}
+
+    many = [f"192.0.2.{number}" for number in range(200)]
+    nics = [nic("lo", "::1"), nic("Ethernet 2", "fe80::1%12", "2001:db8::1"), nic("eth1", *many)]
+    assert await _ask(tmp_path / "agent", NICS, _returns([*nics, {"name": "down"}])) == [
+        ("Ethernet 2", ("2001:db8::1",), 5, 6),
+        ("eth1", tuple(many[: guest_agent.MAX_ADDRESSES - 1]), 5, 6),
+        ("down", (), 0, 0),
+    ]
+
+
+async def test_the_reason_of_a_refusal_is_short_and_printable(tmp_path: Path) -> None:
+    line = json.dumps({"error": {"desc": "no\x1b\ud800way" + "!" * 9000}}).encode()
+    with pytest.raises(VmError) as raised:
+        await _ask(tmp_path / "agent", NICS, line)
+    assert raised.value.why == "no  way".ljust(guest_agent.MAX_ERROR_CHARACTERS, "!")
