@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+import trio
+
 from novacron.address import join_address
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
@@ -22,7 +24,9 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.features import check_features, features_lacking_here
+from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import directory_of
 
 
 class Check(Record):
@@ -123,6 +127,7 @@ class Preflight:
         return f"{wanted} of {readable(free)}, {machine.cpus} of {cpus} processors"
 
     async def _disks(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+        await self._check_no_files_here(adaptation, machine)
         kept = [(adaptation.pool(file.pool), file.size_bytes) for file in adaptation.files()]
         sizes = adaptation.disk_bytes()
         found = []
@@ -137,6 +142,23 @@ class Preflight:
             free = (await self._pools.space(pool)).free_bytes
             found.append(f"{readable(size)} of {readable(free)} in the pool {name}")
         return ", ".join(found)
+
+    async def _check_no_files_here(self, adaptation: Adaptation, machine: Machine) -> None:
+        """Files of the VM in a pool that it is to be copied into are most likely the source's own, seen
+        through a shared mount. The copy would overwrite them, and its rollback would delete them."""
+        if machine.id in self._inventory.machines:
+            return  # The check of the node refuses that, and the files are this node's.
+        pools = {layer.pool for layer in needed(machine)} | {machine.pool}
+        for name in sorted(pools - adaptation.stays):
+            directory = trio.Path(self._pools.get(name).place(directory_of(machine.id)))
+            if await directory.is_dir() and list(await directory.iterdir()):
+                raise VmConflictError(
+                    f"the pool {name} on the destination already holds files of {machine.name}",
+                    why=f"{directory} exists, and the two nodes do not both list {name} as shared",
+                    remedy="if both nodes mount this directory, give the pool the same name and add "
+                    "it to vm.shared_pools on both; otherwise move the leftover files away",
+                    key="vm.shared_pools",
+                )
 
     async def _network(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
         ports = [port for nic in machine.nics for port in nic.publish]

@@ -130,6 +130,22 @@ async def test_what_lies_in_a_pool_that_both_mount_stays_there(hosts, tmp_path):
         assert sorted(path.name for path in tmp_path.glob("machines/*/*")) == files
 
 
+@pytest.mark.parametrize("shared", [(("team",), ()), ((), ("team",)), ((), ())])
+async def test_a_vm_is_not_copied_onto_its_own_files(hosts, tmp_path, shared):
+    """Both nodes mount the pool, and not both say so."""
+    for host, declared in zip(hosts, shared, strict=True):
+        host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": declared}
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", pool="team")
+        files = {path: path.stat().st_ino for path in tmp_path.glob("machines/*/*")}
+        with pytest.raises(VmError, match="already holds files of web"):
+            await move(a, "b")
+        assert files
+        assert {path: path.stat().st_ino for path in tmp_path.glob("machines/*/*")} == files
+        assert await runs(a)
+        assert not b.inventory.machines
+
+
 async def test_a_paused_machine_stays_paused(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
