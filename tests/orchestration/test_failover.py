@@ -18,7 +18,7 @@ from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
 from novacron.orchestration.failover.engine import DESCRIPTION
 from novacron.orchestration.requests import DeleteVm, EditVm
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.hosts import Host, create, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.twins import Switchboard
@@ -38,7 +38,9 @@ class SharingNode:
         self.members = [Member(Address(member.client)) for member in etcd.members]
         engines = [EtcdEngine(member) for member in self.members]
         store = StateClient(name, lambda: [] if self.cut else engines)
-        service = SimpleNamespace(store=store, outside=engines)
+        service = SimpleNamespace(store=store, outside=engines, in_cluster=trio.Event())
+        service.in_cluster.set()
+        self.service = service
         self.host.state = SimpleNamespace(service=self._serve(service))
 
     def _serve(self, service):
@@ -141,7 +143,13 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
 
         # The first node, back with what it had on record, leaves it there.
+        in_cluster = lost.service.in_cluster = trio.Event()
         await nursery.start(lost.run)
+        # Restored without state/, it starts nothing before it has found the cluster's state.
+        await until(lambda: in_cluster.statistics().tasks_waiting, "the wait for the cluster")
+        with pytest.raises(VmUnavailableError):
+            await lost.parts.power.start(lost.parts.inventory.machine("web"))
+        in_cluster.set()
         await until(lambda: not lost.parts.inventory.machines, "the end of the old record")
         assert second.runs()
         assert db.id not in lost.parts.power.guests | lost.parts.power.last_exit

@@ -43,6 +43,10 @@ class StateClient(StateStore):
         self._commits = Commits(name, self._ways)
         self._latest = NEVER
 
+    def forget_revisions(self) -> None:
+        """The engines lead to another state from now on, whose revisions may be lower."""
+        self._latest = NEVER
+
     # --- Reading -----------------------------------------------------------------------------------
 
     async def get(

@@ -107,6 +107,18 @@ class KeeperList:
         await self._note(node_id, answer)
         return answer
 
+    async def ask_all(self) -> bool:
+        """Ask every connected node, and adopt its list; whether there was one, and all have answered."""
+        answers: list[About | None] = []
+
+        async def ask(node_id: str) -> None:
+            answers.append(await self.ask(node_id))
+
+        async with trio.open_nursery() as nursery:
+            for session in self._network.sessions():
+                nursery.start_soon(ask, session.node_id)
+        return bool(answers) and None not in answers
+
     async def hear(self, session: PeerSession, body: bytes) -> bytes:
         """Handler of :data:`~novacron.cluster.state.messages.ABOUT`."""
         await self._note(session.node_id, read_about(body))

@@ -54,6 +54,7 @@ _VOTES: Final = Gauge(
     "novacron_state_votes", "1 while this node's etcd serves the shared state, 0 while it should."
 )
 LOOK_EVERY: Final = 3.0
+ASK_PEERS_EVERY_SECONDS: Final = 1.0
 LEAVES_AFTER: Final = 60.0
 """Seconds; one that is just being seated is on no list for a moment."""
 
@@ -84,11 +85,14 @@ class Service:
         self.voter = Voter(directory.state / "etcd", node_id, security, directory.log / "etcd.log")
         self.embedded: EmbeddedState | None = None
         """Where the state lies in this node's file."""
+        self._file_epoch = 0
         self.outside: list[EtcdEngine] = []
         """Ways to an etcd that the nodes do not run."""
         self._remote: dict[str, RemoteEngine] = {}
         self._local = EtcdEngine(self.voter.member)
-        decided = StateClient(node_id, self.engines)
+        decided = self._decided = StateClient(node_id, self.engines)
+        self.in_cluster = trio.Event()
+        """Set once :attr:`store` is the cluster's state, and not a file that only this node knows."""
         self._gossip = GossipStore(node_id, network)
         self.mode = Mode(decided, self._gossip, chosen=settings.mode == "gossip")
         self.store = HybridStore(decided, self._gossip, self.mode)
@@ -135,7 +139,7 @@ class Service:
         """This node's file, while the state is there. One that knew no other node has had a state of its own,
         which counts no more once it knows of the cluster's."""
         keepers = self.keepers.current
-        return self.embedded if keepers is None or keepers.nodes == (self.node_id,) else None
+        return self.embedded if keepers is None or self._has_file() else None
 
     def _own_engine(self) -> Engine | None:
         if self.file is not None:
@@ -154,9 +158,11 @@ class Service:
         keepers = self.keepers.current
         if keepers is not None:
             return keepers.engine == "embedded" and keepers.nodes == (self.node_id,)
-        return self._is_founder() or self._security.certificates.joined is None
+        return self.is_founder or self._security.certificates.joined is None
 
-    def _is_founder(self) -> bool:
+    @property
+    def is_founder(self) -> bool:
+        """Whether a new cluster's state begins on this node."""
         return self._security.certificates.holds_authority or self.settings.founder
 
     # --- Life --------------------------------------------------------------------------------------
@@ -169,6 +175,7 @@ class Service:
         """
         if self.settings.endpoints:
             self.outside = [EtcdEngine(member) for member in outside_members(self.settings)]
+            self.in_cluster.set()
             return
         await trio.to_thread.run_sync(self._load)
         seating = await trio.to_thread.run_sync(lambda: self.voter.seating)
@@ -180,13 +187,10 @@ class Service:
             if head.moved:
                 await embedded.close()
             else:
-                self.embedded = embedded
+                self.embedded, self._file_epoch = embedded, head.epoch
                 if seating is not None:
                     # Cut short while the state was moved into it: what it has may be half of it.
                     await self.voter.unseat()
-                if self.keepers.current is None and self._is_founder():
-                    own = Keepers(head.epoch, 0, "embedded", (self.node_id,))
-                    await self.keepers.adopt(own)
 
     def _load(self) -> None:
         """Blocks."""
@@ -210,6 +214,7 @@ class Service:
                 self.ability = await trio.to_thread.run_sync(self._abilities.find)
                 nursery.start_soon(self.voter.run)
                 nursery.start_soon(self.keepers.run)
+                nursery.start_soon(self._find_cluster_state)
                 nursery.start_soon(self.growth.run)
                 nursery.start_soon(self._look)
         finally:
@@ -217,6 +222,29 @@ class Service:
             with trio.CancelScope(shield=True):
                 await self.serving.aclose()
                 await self.voter.member.aclose()
+
+    async def _find_cluster_state(self) -> None:
+        """Adopt the state that the peers know, or declare this node's file to be it if they know none.
+
+        A founder without ``state/`` may be new, or restored from a backup. Only its peers can tell. If it
+        did not ask them, its empty state would have the newest epoch and replace the cluster's.
+        """
+        while self.keepers.current is None:
+            may_found = self.embedded is not None and self.is_founder
+            if may_found and await self.keepers.ask_all() and self.keepers.current is None:
+                await self.keepers.adopt(Keepers(self._file_epoch, 0, "embedded", (self.node_id,)))
+            if self.keepers.current is None:
+                with trio.move_on_after(ASK_PEERS_EVERY_SECONDS):
+                    await self.network.wait_sessions_changed()
+        if self.embedded is not None and self.file is None:
+            logger.info(
+                "the cluster has a shared state already: this node uses it, not its own file"
+            )
+            unused, self.embedded = self.embedded, None
+            with trio.CancelScope(shield=True):
+                await unused.close()
+            self._decided.forget_revisions()
+        self.in_cluster.set()
 
     async def _begin_outside(self) -> None:
         """Have the state begin there, by whichever node is the first."""

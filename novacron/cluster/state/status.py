@@ -14,6 +14,7 @@ from novacron.errors import NovaCronError
 MOST_OTHERS = 12
 """Nodes without a seat that are asked why they have none."""
 REACHED_WITHIN = 1.0
+_ALONE = "the state lies in a file of one node, which knows no other"
 
 
 async def describe(service: Service) -> JsonObject:
@@ -33,7 +34,7 @@ async def _among_nodes(service: Service) -> JsonObject:
     if keepers is None:
         if service.embedded is None:
             return _view("unknown", "no node has said yet where the state lies", [], [], "", "")
-        why = "this node knows no other" if len(rows) < 2 else _unfounded()
+        why = _ALONE if len(rows) < 2 else _unfounded(service)
         keepers = Keepers(0, 0, "embedded", (service.node_id,))
     elif keepers.engine == "embedded":
         why = "the state lies in a file of one node"
@@ -57,7 +58,9 @@ async def _among_nodes(service: Service) -> JsonObject:
     )
 
 
-def _unfounded() -> str:
+def _unfounded(service: Service) -> str:
+    if service.is_founder:
+        return "this node waits for its peers to say whether the cluster has a shared state already"
     return (
         "this node shares it with nobody: certificates come from outside, so one node has to be "
         "named by dwcp.ass.founder"

@@ -80,6 +80,9 @@ class FailoverService:
         if not self._hosted.marked():
             await self._company()
         service = await self._state.service()
+        if self._hosted.marked():
+            # An empty file of this node would say that no other node runs its fail-over VMs.
+            await service.in_cluster.wait()
         node = self._neighbours.own.id
         engine = Failover(service.store, node, self._hosted, lambda: why_not(service))
         self._engine = engine

@@ -35,6 +35,7 @@ async def test_the_life_of_a_cluster(tmp_path: Path) -> None:
             for node in nodes:
                 await node.start(nursery, *(other for other in nodes[:1] if other is not node))
             assert await value_of(nodes[2], "a") == b"1"
+            await restore_first(nodes, nursery)
             await forget(nodes[1])
             token = await nodes[0].service.store.put("a", b"2")
             await lose(nodes, token)
@@ -54,6 +55,28 @@ async def grow(nodes: list[StateNode]) -> None:
         await node.service.store.put(f"node/{node.id}", b"here")
     listing = await nodes[2].service.store.list("node/")
     assert [entry.key for entry in listing.entries] == [f"node/{node.id}" for node in nodes]
+
+
+async def restore_first(nodes: list[StateNode], nursery: trio.Nursery) -> None:
+    """The CA node comes back from a backup without state/: it founds no second state."""
+    first, second, _ = nodes
+    before = second.service.keepers.current
+    assert before is not None
+    await first.stop()
+    shutil.rmtree(first.service.directory.state)
+    await first.start(nursery)
+    # Alone it has an empty file, whose epoch is newer than the cluster's.
+    assert await first.service.store.get("a") is None
+    assert first.service.keepers.current is None
+    assert not first.service.in_cluster.is_set()
+    await first.trust.network.reach(second.trust.address)
+    await until(first.service.in_cluster.is_set)
+    assert await value_of(first, "a") == b"1"
+    await until(lambda: all(map(serves, nodes)) and first.service._own_engine() is not None)
+    for node in nodes:
+        keepers = node.service.keepers.current
+        assert keepers is not None
+        assert (keepers.epoch, keepers.engine) == (before.epoch, "etcd")
 
 
 async def forget(node: StateNode) -> None:
