@@ -57,7 +57,7 @@ class Archives:
         tasks.handle("vm.export", self._export)
         tasks.handle("vm.import", self._import)
         tasks.undo("drop_snapshot", self._drop_snapshot)
-        tasks.undo("remove_import", self._remove_import)
+        tasks.undo("remove_import", self._remove_import, safe_later=True)
 
     # --- Sending ---------------------------------------------------------------------------------
 

@@ -32,7 +32,7 @@ class Images:
         self._tasks = tasks
         tasks.handle("image.import", self._import)
         tasks.handle("image.fetch", self._fetch)
-        tasks.undo("remove_image", self._remove)
+        tasks.undo("remove_image", self._remove, safe_later=True)
 
     def list(self, wanted: ListImages) -> Sequence[JsonObject]:
         """By name."""

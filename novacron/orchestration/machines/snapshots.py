@@ -45,7 +45,7 @@ class Snapshots:
         tasks.handle("vm.snapshot", self._take)
         tasks.handle("vm.restore", self._restore)
         tasks.handle("vm.snapshot.delete", self._delete)
-        tasks.undo("remove_file", self._remove_file)
+        tasks.undo("remove_file", self._remove_file, safe_later=True)
         tasks.undo("return_to", self._return_to)
 
     def find(self, machine: Machine, reference: str) -> Snapshot:

@@ -91,7 +91,7 @@ class MigrationDestination:
         self._checking = Preflight(inventory, pools, hypervisor, power, admission, provisioner)
         self._arrivals: dict[str, _Arrival] = {}
         tasks.handle("vm.arrive", self._arrive)
-        tasks.undo("end_arrival", self._end_arrival)
+        tasks.undo("end_arrival", self._end_arrival, safe_later=True)
         peers.answer("vm.offer", self._take_offer)
         for step in ("vm.prepare", "vm.take"):
             peers.answer(step, partial(self._take_step, step))

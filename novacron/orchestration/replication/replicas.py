@@ -23,6 +23,7 @@ class Replicas:
         parts.tasks.undo(
             "remove_files",
             lambda machine: parts.provisioner.remove_files(Machine.model_validate(machine)),
+            safe_later=True,
         )
 
     async def list(self) -> JsonObject:

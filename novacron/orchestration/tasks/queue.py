@@ -122,6 +122,7 @@ class Tasks:
         self._entries: dict[str, _Entry] = {}
         self._handlers: dict[str, Handler] = {}
         self._undoing: dict[str, UndoHandler] = {}
+        self._safe_later: set[str] = set()
         self._held: set[str] = set()
         self._idle: set[str] = set()
         self._running = 0
@@ -136,9 +137,15 @@ class Tasks:
         if idle:
             self._idle.add(kind)
 
-    def undo(self, kind: str, handler: UndoHandler) -> None:
-        """*handler* takes back effects noted as *kind*: also twice, and also where there is none."""
+    def undo(self, kind: str, handler: UndoHandler, *, safe_later: bool = False) -> None:
+        """*handler* takes back effects noted as *kind*: also twice, and also where there is none.
+
+        *safe_later*: the step touches nothing that an operator, a guest or another task can have used
+        since its task ended. Only such a step is tried again at the node's next start if it failed.
+        """
         self._undoing[kind] = handler
+        if safe_later:
+            self._safe_later.add(kind)
 
     async def open(self) -> None:
         """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
@@ -149,6 +156,8 @@ class Tasks:
     async def run(self, nursery: trio.Nursery) -> None:
         """Take back what was cut off, then start what waits."""
         for entry in list(self._entries.values()):
+            if entry.task.state in ENDED:
+                await self._drop_stale_undo(entry)
             await self._take_back(entry)
             task = entry.task
             if task.state == "running":
@@ -382,8 +391,25 @@ class Tasks:
             }
             await self._finish(entry, "failed", (), error=error)
 
+    async def _drop_stale_undo(self, entry: _Entry) -> None:
+        """An ended task has released its VM. Its undo steps describe the VM as it was then: replayed
+        now, they could discard all that the guest has written since."""
+        task = entry.task
+        stale = [step.kind for step in task.undo if step.kind not in self._safe_later]
+        if stale:
+            log.warning(
+                "task %s (%s of %s): the rollback that failed (%s) is not repeated, because the VM may "
+                "have been used since; unused files may remain in its pool",
+                task.id,
+                task.kind,
+                task.subject,
+                ", ".join(stale),
+            )
+            safe = tuple(step for step in task.undo if step.kind in self._safe_later)
+            await self._keep(entry, task.model_copy(update={"undo": safe}))
+
     async def _take_back(self, entry: _Entry) -> None:
-        """Undo in reverse. What cannot be undone stays noted and is tried at the next start."""
+        """Undo in reverse. What cannot be undone stays noted for the next start, see :meth:`undo`."""
         while entry.task.undo:
             step = entry.task.undo[-1]
             handler = self._undoing.get(step.kind)

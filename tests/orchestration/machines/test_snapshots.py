@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from novacron.orchestration.machines.layers import Layers
 from novacron.orchestration.requests import (
     DeleteSnapshot,
     EditVm,
@@ -18,6 +19,7 @@ from novacron.orchestration.requests import (
 )
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import saved_memory
+from novacron.vm.storage import volumes
 from tests.orchestration.hosts import (
     MIB,
     answering,
@@ -205,6 +207,30 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "two"
         assert parts.inventory.machine("web").disks == machine.disks
+
+
+async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_node_start(
+    host, monkeypatch
+):
+    async def full(*_):
+        raise OSError(28, "No space left on device")
+
+    async with host.running() as parts:
+        await create(parts, "web", start=False)
+        await take(parts, "first")
+        with monkeypatch.context() as patched:
+            patched.setattr(volumes, "new_layer", full)
+            patched.setattr(Layers, "tidy", full)
+            wanted = RestoreSnapshot(vm="web", snapshot="first")
+            await failure(parts, await parts.machines.restore(wanted, "test"))
+        # Its layer gets the name that the restore had chosen.
+        await take(parts, "second")
+        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        before = state(parts, "web")["pid"], parts.inventory.machine("web").disks, layers(parts)
+    async with host.running() as parts:
+        await idle(parts)
+        after = state(parts, "web")["pid"], parts.inventory.machine("web").disks, layers(parts)
+        assert after == before
 
 
 def die(host, kind, moment, **arguments):

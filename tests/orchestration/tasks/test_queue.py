@@ -187,3 +187,26 @@ async def test_old_tasks_are_forgotten(tmp_path):
         assert len(await tasks.records.load("task")) == 10
         with pytest.raises(VmNotFoundError, match="there is no task"):
             tasks.view("nothing")
+
+
+@pytest.mark.parametrize("safe_later", [False, True])
+async def test_a_failed_rollback_is_repeated_at_the_next_start_only_if_that_is_safe(
+    tmp_path, safe_later
+):
+    async def fail(*_, **__):
+        raise VmInvalidError("the pool is full")
+
+    async with tasks_on(tmp_path) as tasks:
+        tasks.undo("remove", fail)
+        tasks.handle("make", making(tmp_path, fail))
+        task = await tasks.submit("make", "web", {"name": "disk"})
+        assert (await tasks.ended(task.id)).undo
+
+    def prepare(tasks):
+        tasks.undo(
+            "remove", lambda name: trio.Path(tmp_path / name).unlink(), safe_later=safe_later
+        )
+
+    async with tasks_on(tmp_path, prepare=prepare) as tasks:
+        assert (tmp_path / "disk").exists() != safe_later
+        assert (await tasks.ended(task.id)).undo == ()
