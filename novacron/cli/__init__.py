@@ -31,6 +31,7 @@ COMMANDS = {
     "status": "node.status",
     "components": "node.status",
     "health": "node.status",
+    "doctor": "node.doctor",
     "alerts": "node.alerts",
     "environment": "node.status",
     "peers": "node.status",

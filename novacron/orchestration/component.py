@@ -35,6 +35,7 @@ from novacron.network import Network
 
 if TYPE_CHECKING:
     from novacron.database.store import DatabaseFullError
+    from novacron.orchestration.doctor.service import Doctor
     from novacron.orchestration.events import Events
     from novacron.orchestration.failover.service import FailoverService
     from novacron.orchestration.hosts.forwarder import Forwarder
@@ -87,6 +88,7 @@ class Orchestration(Announcer, ObservableComponent):
     drains: Drains
     replicas: Replicas
     failover: FailoverService
+    doctor: Doctor
 
     def __init__(
         self,
@@ -148,6 +150,7 @@ class Orchestration(Announcer, ObservableComponent):
         self.tasks, self.events = parts.tasks, parts.events
         self.usage = parts.usage
         await self.failover.open()
+        await self.doctor.remove_leftovers()
         async with trio.open_nursery() as nursery:
             problems = await parts.find(nursery)
             self._opened.set()
@@ -168,6 +171,7 @@ class Orchestration(Announcer, ObservableComponent):
                 await parts.hypervisor.facts()
 
     def _assemble(self) -> Parts:
+        from novacron.orchestration.doctor.service import Doctor
         from novacron.orchestration.parts import Parts
         from novacron.orchestration.peers import Node, NodePeers
         from novacron.orchestration.swarm import Swarm
@@ -193,6 +197,16 @@ class Orchestration(Announcer, ObservableComponent):
         self.replicas = swarm.replicas
         self.rebalancer, self.drains = swarm.rebalancer, swarm.drains
         self.failover = swarm.failover
+        self.doctor = Doctor(
+            own,
+            self._node,
+            self._vm_settings,
+            self._data,
+            parts.hypervisor,
+            parts.pools,
+            self.peers,
+            self._state,
+        )
         return parts
 
     async def _company(self) -> None:

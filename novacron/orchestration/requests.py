@@ -437,6 +437,14 @@ class Cordon(Request):
     )
 
 
+class RunDoctor(Request):
+    """The checks of a host."""
+
+    timeout_seconds: float = Field(
+        30.0, ge=1, le=600, description="A check that takes longer is reported as failed."
+    )
+
+
 class ListAll(Request):
     """The machines of all nodes."""
 

@@ -67,6 +67,10 @@ class Hypervisor:
                 self.accelerator = await probe(self._settings.accelerator, self._launcher)
         return Facts(qemu, self.accelerator)
 
+    async def qemu(self) -> Qemu:
+        """The installed QEMU, without asking the launcher. Raises as :meth:`facts`."""
+        return await self._installed.get()
+
     @property
     def accelerator_name(self) -> str:
         """kvm or tcg; empty until it is known."""

@@ -24,6 +24,7 @@ from novacron.config.schema import MonitoringSettings
 from novacron.errors import NotFoundError
 from novacron.monitoring.alerts.receivers import Webhook
 from novacron.monitoring.alerts.service import Alerting
+from novacron.orchestration.doctor import findings
 from novacron.orchestration.events import Events
 from novacron.orchestration.metrics.usage import Usage
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -385,6 +386,12 @@ class ImagesStandIn:
         return SimpleNamespace(id=TASK_ID)
 
 
+class DoctorStandIn:
+    async def run(self, timeout_seconds: float) -> dict[str, Any]:
+        found = findings.warning("kvm.module", "there is no /dev/kvm", "load it", "modprobe kvm")
+        return findings.report("one", [("qemu", findings.ok("7.2.0")), ("kvm", found)])
+
+
 class OrchestrationStandIn(InCluster):
     """Answers as the table of operations says."""
 
@@ -396,6 +403,7 @@ class OrchestrationStandIn(InCluster):
         self.machines = MachinesStandIn(self.told)
         self.migration = LeavingStandIn(self.told)
         self.drains = DrainsStandIn(self.told)
+        self.doctor = DoctorStandIn()
         self.replicas = ReplicasStandIn()
         self.images = ImagesStandIn(self.told)
         self.tasks = TasksStandIn()

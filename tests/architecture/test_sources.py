@@ -59,6 +59,7 @@ ALLOWED_BLOCKING = {
     ("novacron/security/storage.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,
+    ("novacron/cli/node/doctor_offline.py", "subprocess.run"): "a command, without event loop",
     ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",

@@ -50,3 +50,9 @@ class Node(Group):
     async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:
         """What this host has used of its processors, memory, disks and network."""
         return self._orchestration.usage.view(request.span)
+
+    @operation("node.doctor", "POST /node/doctor", answer="DoctorReport", lasts="timeout_seconds")
+    async def doctor(self, caller: Caller, request: requests.RunDoctor) -> JsonObject:
+        """Check this host from inside the running services, with a remedy for each finding. Starts and removes a
+        small test VM. Checks that fail are findings, not errors."""
+        return await self._orchestration.doctor.run(request.timeout_seconds)

@@ -81,6 +81,10 @@ class State(Announcer, ObservableComponent):
     async def announce(self) -> None:
         self._ready.set()
 
+    @property
+    def uses_external_etcd(self) -> bool:
+        return bool(self._settings.endpoints)
+
     async def store(self) -> StateStore:
         """The state. The first call may take some 50 ms: what it is made of is imported then."""
         return (await self.service()).store

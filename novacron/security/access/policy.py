@@ -105,6 +105,7 @@ RULES: dict[str, Rule] = {
     "task.cancel": Rule(Role.OPERATOR, changes=True),
     "node.cordon": Rule(Role.OPERATOR, changes=True),
     "node.drain": Rule(Role.OPERATOR, changes=True),
+    "node.doctor": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "node.remove": Rule(Role.OPERATOR, changes=True),
     "audit.read": Rule(Role.ADMIN),
@@ -176,6 +177,7 @@ RULES: dict[str, Rule] = {
     "replica.drop": Rule(None, node=True, changes=True),
     # What a host has and which machines are on it; and what follows the beginning of a long answer.
     "host.read": Rule(None, node=True),
+    "host.versions": Rule(None, node=True),
     # An image, for a machine that is made on the node that asks.
     "image.send": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),

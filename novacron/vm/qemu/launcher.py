@@ -105,10 +105,18 @@ class Launcher:
 
         Raises VmUnavailableError: there is none, and none can be started.
         """
-        version, _ = await self._ask("hello")
-        if int(version[0]) < int(await self._run("version")):
+        version, _ = await self.hello()
+        if version < await self.installed_version():
             # One that a service manager runs knows its own program, and may refuse another.
             await self._ask("upgrade", *([str(PROGRAM)] if self._own else []))
+
+    async def hello(self) -> tuple[int, int]:
+        """The version of the launcher that runs, and the uid that it runs QEMU as."""
+        answer, _ = await self._ask("hello")
+        return int(answer[0]), int(answer[2])
+
+    async def installed_version(self) -> int:
+        return int(await self._run("version"))
 
     async def start(self, launch: Launch) -> Child:
         """Start a program; returns when it runs.
@@ -123,7 +131,7 @@ class Launcher:
         await self.admit(*launch.read_only, write=False)
         log = await trio.to_thread.run_sync(_open_log, launch.log or os.devnull)
         try:
-            return await self._start(launch, log)
+            return await self.start_with_output(launch, log)
         finally:
             os.close(log)
 
@@ -147,13 +155,14 @@ class Launcher:
         try:
             # The launcher forgets what is named so by itself.
             launch = Launch(id=f"output-{uuid.uuid4()}", argv=argv, directory="/")
-            child = await self._start(launch, said)
+            child = await self.start_with_output(launch, said)
             await wait_ended(child.pid, child.started)
             return os.pread(said, LONGEST_ANSWER, 0).decode(errors="replace")
         finally:
             os.close(said)
 
-    async def _start(self, launch: Launch, log: int) -> Child:
+    async def start_with_output(self, launch: Launch, log: int) -> Child:
+        """As :meth:`start`, with the descriptor *log* for its output, and admitting it nowhere."""
         fields = [launch.id, f"directory={launch.directory}"]
         if launch.memory_bytes:
             fields.append(f"ram={launch.memory_bytes}")

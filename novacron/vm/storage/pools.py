@@ -200,11 +200,12 @@ async def _in_time(pool: Pool, look: Callable[[Pool], Result]) -> Result:
             )
     except trio.TooSlowError:
         why = f"{pool.path} does not answer: its file server may be gone"
-    except FileNotFoundError:
+        raise _unusable(pool.name, why) from None
+    except FileNotFoundError as exc:
         why = f"there is no directory {pool.path}: it may not be mounted"
+        raise _unusable(pool.name, why) from exc
     except OSError as exc:
-        why = f"{exc.filename or pool.path}: {exc.strerror}"
-    raise _unusable(pool.name, why)
+        raise _unusable(pool.name, f"{exc.filename or pool.path}: {exc.strerror}") from exc
 
 
 def publish(pool: Pool, path: Path, file: str, *, written: bool, replace: bool = False) -> None:
@@ -266,7 +267,9 @@ def _make_places(pool: Pool) -> None:
     for place in (pool.images, pool.machines, pool.incoming):
         _make_place(place)
         if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
-            raise PermissionError(errno.EACCES, "it cannot be written to", str(place))
+            read_only = os.statvfs(place).f_flag & os.ST_RDONLY
+            number = errno.EROFS if read_only else errno.EACCES
+            raise OSError(number, "it cannot be written to", str(place))
 
 
 def _space(pool: Pool) -> Space:

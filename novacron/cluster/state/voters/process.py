@@ -238,8 +238,7 @@ class Voter:
         argv = [program, *self._arguments(seating, files)]
         if alone:
             argv.append("--force-new-cluster")
-        if guard := shutil.which("setpriv"):
-            argv = [guard, "--pdeathsig", "TERM", *argv]
+        argv = guarded(argv)
         with contextlib.suppress(FileNotFoundError):
             (self.directory / _SOCKET).unlink()
         with self._log.open("ab") as log:
@@ -298,6 +297,12 @@ class Voter:
 
 _THREADS: Final = trio.CapacityLimiter(64)
 """Not the one of all others: these threads are taken for as long as the node runs."""
+
+
+def guarded(argv: list[str]) -> list[str]:
+    """The command that runs *argv* so that it ends with the thread that starts it."""
+    guard = shutil.which("setpriv")
+    return [guard, "--pdeathsig", "TERM", *argv] if guard else argv
 
 
 def missing() -> VoterError:

@@ -1,0 +1,115 @@
+"""``novacron doctor``: has the node check its host, and prints what to do about each finding."""
+
+from __future__ import annotations
+
+import argparse
+import socket
+import textwrap
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from novacron import exits
+from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.client import CHANGE_DEADLINE, client_for
+from novacron.cli.output.tables import as_json, cell, terminal_width
+from novacron.cli.stored import Subparsers, duration
+from novacron.errors import NovaCronError
+from novacron.orchestration.doctor.findings import BY_SEVERITY, report
+
+DEFAULT_TIMEOUT_SECONDS = 30.0
+MAX_TIMEOUT_SECONDS = 600.0
+_LABELS = {"ok": "ok", "skipped": "-", "warning": "WARN", "failed": "FAIL"}
+_INDENT = " " * 6
+
+
+def register(subparsers: Subparsers) -> None:
+    """Add ``doctor``."""
+    parser = add_node_action(
+        subparsers,
+        "doctor",
+        doctor,
+        "check this host, and say how to fix it",
+        "Have the node check its host from inside the running services: KVM, a throw-away VM,\n"
+        "etcd and the quorum, pools, bridges, huge pages, clock, versions, limits, shutdown.\n"
+        "Each finding comes with a remedy. If the node does not answer, show why.",
+        [
+            ("sudo novacron doctor", "after an installation or upgrade, or when VMs do not start"),
+            ("novacron doctor --node two", "another host of the cluster"),
+            ("novacron doctor --json --strict", "for scripts; warnings count too"),
+        ],
+        {
+            "0": "no check failed; there may be warnings",
+            "1": "a check failed, or the node does not answer",
+            "3": "with --strict: warnings, but no failure",
+        },
+    )
+    parser.add_argument("--strict", action="store_true", help="exit with 3 if there are warnings")
+    parser.add_argument(
+        "--timeout",
+        type=_timeout,
+        default=DEFAULT_TIMEOUT_SECONDS,
+        metavar="DURATION",
+        help="how long the checks may take, such as 90 or 2m (default: 30s)",
+    )
+    add_asking_options(parser)
+
+
+def _timeout(given: str) -> float:
+    seconds = duration(given)
+    if seconds > MAX_TIMEOUT_SECONDS:
+        raise argparse.ArgumentTypeError("the checks may take at most 10m")
+    return seconds
+
+
+def doctor(args: argparse.Namespace) -> int:
+    try:
+        client = client_for(args)
+        # A frozen node accepts connections; this finds that out sooner than the long call would.
+        forward_to, client.node = client.node, ""
+        client.get("version", "answer")
+        client.node = forward_to
+        request = {"timeout_seconds": args.timeout}
+        deadline = args.timeout + CHANGE_DEADLINE
+        answer = client.post("node/doctor", request, "run its checks", deadline=deadline)
+    except NovaCronError as error:
+        from novacron.cli.node.doctor_offline import diagnose, is_local
+
+        name = args.at_node or args.address or args.context
+        answer = report(socket.gethostname() if is_local(args) else name, diagnose(args, error))
+    print(as_json(answer) if args.json else render(answer, terminal_width()))
+    if answer["status"] == "failed":
+        return exits.FAILED
+    return exits.DEGRADED if args.strict and answer["status"] == "warning" else exits.OK
+
+
+def render(answer: Mapping[str, Any], width: int | None) -> str:
+    """The worst findings last, next to the prompt. Commands stay whole, to be pasted."""
+    findings = sorted(answer["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
+    name_width = max(len(one["check"]) for one in findings)
+    lines = []
+    for one in findings:
+        start = f"{_LABELS[one['status']]:<6}{cell(one['check']):<{name_width}}  "
+        lines += _wrapped(start, cell(one["summary"]), width)
+        if one["remedy"]:
+            lines += _wrapped(f"{_INDENT}do: ", cell(one["remedy"]), width)
+        lines += [f"{_INDENT}    {cell(command)}" for command in one["commands"]]
+    counts = Counter(one["status"] for one in findings)
+    warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
+    total = f"{cell(answer['node'])}: {counts['failed']} failed, {warnings}, {counts['ok']} ok."
+    if any(one["commands"] for one in findings):
+        total += " Run the commands as root on that host."
+    return "\n".join([*lines, "", total])
+
+
+def _wrapped(start: str, sentence: str, width: int | None) -> list[str]:
+    if width is None:
+        return [start + sentence]
+    return textwrap.wrap(
+        sentence,
+        max(width, len(start) + 20),
+        initial_indent=start,
+        subsequent_indent=" " * len(start),
+        break_long_words=False,
+        break_on_hyphens=False,
+    )

@@ -1,0 +1,238 @@
+"""What ``novacron doctor`` can find out about this host when its node does not answer."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import pwd
+import shlex
+import subprocess
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from novacron.cli.context_file import LOCAL
+from novacron.cli.node.logs import LogFiles
+from novacron.cli.times import ago, instant
+from novacron.config.options import find_data_directory
+from novacron.data_directory import DataDirectory
+from novacron.errors import ConfigError, DeniedError, NovaCronError
+from novacron.orchestration.doctor.findings import (
+    LAUNCHER_UNIT,
+    NODE_UNIT,
+    Finding,
+    failed,
+    from_error,
+    ok,
+    skipped,
+    warning,
+)
+from novacron.text import readable
+from novacron.units import MIB
+
+SERVICE_DATA = Path("/var/lib/novacron")
+"""The data directory of the shipped unit."""
+COMMAND_SECONDS = 5.0
+LEAST_FREE_BYTES = 16 * MIB
+_NOT_THE_NODES = ("vm", "lost+found")
+"""In a data directory: QEMU's user owns files in the first."""
+
+
+def is_local(args: argparse.Namespace) -> bool:
+    """Whether the node of this host was meant."""
+    return args.context in (None, LOCAL) and not args.address and not args.at_node
+
+
+def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, Finding]]:
+    """The findings by check, where asking the node ended in *error*."""
+    node = _node(error)
+    if not is_local(args):
+        return [("node", node)]
+    try:
+        data = DataDirectory(Path(find_data_directory(args, os.environ)))
+    except NovaCronError:
+        data = DataDirectory(SERVICE_DATA)
+    findings: dict[str, Finding | None] = {"node": node}
+    # A node with a data directory of its own has nothing to do with the services.
+    service = _unit(NODE_UNIT) if data.root == SERVICE_DATA or not _exists(data.root) else None
+    if service is not None:
+        findings["service"] = judge_unit(NODE_UNIT, service)
+        if (launcher := _unit(LAUNCHER_UNIT)) is not None:
+            findings["launcher"] = judge_unit(LAUNCHER_UNIT, launcher)
+        if node.code == "node.not_running":
+            # The usual remedy, `novacron boot`, would start a second node beside the service.
+            remedy = "see the finding about the service"
+            if service["ActiveState"] == "active" and data.root != SERVICE_DATA:
+                remedy = f"ask the service's node: sudo novacron doctor --data-dir {SERVICE_DATA}"
+            findings["node"] = node._replace(remedy=remedy)
+    if not isinstance(error, DeniedError):
+        findings["last-error"] = _last_error(data, in_journal=service is not None)
+    findings["data"] = _data_directory(data.root, service.get("User") if service else None)
+    return [(check, finding) for check, finding in findings.items() if finding is not None]
+
+
+def _node(error: NovaCronError) -> Finding:
+    if isinstance(error, ConfigError):
+        return failed(
+            "node.configuration",
+            " ".join(str(error).split()),
+            "correct the configuration",
+            "novacron config check",
+        )
+    if error.code == "cli.not_found" and error.remedy == "check the node's version":
+        error.remedy = "upgrade and restart the node: it runs a release without these checks"
+    kind = error.code.rpartition(".")[2]
+    return from_error(f"node.{kind}", error, "read the node's log", "novacron logs")
+
+
+def _exists(path: Path) -> bool:
+    return os.path.lexists(path)
+
+
+def _output(*argv: str) -> str:
+    """Empty where the program is missing, hangs or fails."""
+    try:
+        return subprocess.run(
+            argv,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            timeout=COMMAND_SECONDS,
+            check=True,
+        ).stdout
+    except (OSError, subprocess.SubprocessError):
+        return ""
+
+
+def _unit(name: str) -> dict[str, str] | None:
+    """systemd's properties of a unit; None where it is not installed, or systemd cannot be asked."""
+    wanted = "LoadState,ActiveState,SubState,Result,ExecMainStatus,User"
+    lines = _output("systemctl", "show", f"--property={wanted}", name).splitlines()
+    found = dict(line.partition("=")[::2] for line in lines)
+    return None if found.get("LoadState", "not-found") == "not-found" else found
+
+
+def judge_unit(name: str, unit: Mapping[str, str]) -> Finding:
+    state, status = unit["ActiveState"], unit.get("ExecMainStatus", "0")
+    journal = f"journalctl -u {name} -n 30"
+    if state in ("active", "reloading"):
+        return ok(f"{name} is active")
+    if unit["LoadState"] == "masked":
+        return failed(
+            "service.masked",
+            f"{name} is masked",
+            "unmask and start it",
+            f"systemctl unmask {name} && systemctl enable --now {name}",
+        )
+    if state == "failed" or unit["SubState"].startswith("auto-restart"):
+        how = "has failed" if state == "failed" else "keeps failing and being restarted"
+        invalid = name == NODE_UNIT and status == "78"
+        return failed(
+            "service.failed",
+            f"{name} {how} ({unit['Result']}, status {status})",
+            "correct the configuration, then start it"
+            if invalid
+            else "fix the cause, then start it",
+            "novacron config check" if invalid else journal,
+            f"systemctl reset-failed {name}; systemctl restart {name}",
+        )
+    if state == "inactive":
+        return failed(
+            "service.stopped", f"{name} is stopped", "start it", f"systemctl enable --now {name}"
+        )
+    return warning("service.busy", f"{name} is {state}", "wait, and try again", journal)
+
+
+def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
+    """The last error of the node's latest run. One that ends before its log is open, as over an
+    invalid configuration, is only in the journal."""
+    lines: list[str] = []
+    if in_journal:
+        command = f"journalctl -u {NODE_UNIT} -n 30"
+        # Not -u, which adds systemd's own lines.
+        match = f"_SYSTEMD_UNIT={NODE_UNIT}"
+        lines = _output("journalctl", match, "-b", "-q", "-n", "200", "-o", "cat").splitlines()
+    if not lines:
+        command = "novacron logs --level warning"
+        with contextlib.suppress(NovaCronError), LogFiles(data.log / "novacron.log") as files:
+            files.go_back(200, lambda record: True, None)
+            lines = [line.decode(errors="replace") for line in files.lines()]
+    message = last_error(lines)
+    if not message:
+        return None
+    return warning("node.last_error", message[:600], "read what led to it", command)
+
+
+def last_error(lines: list[str]) -> str:
+    """Of a log's *lines*: the last error since the node last started; empty where there is none."""
+    plain: list[str] = []
+    boot_id = None
+    for line in reversed(lines):
+        try:
+            record = json.loads(line)
+            level = record["level"]
+        except (ValueError, KeyError, TypeError):
+            if boot_id is None:
+                plain.insert(0, line.strip())
+            continue
+        boot_id = boot_id or record.get("boot_id")
+        if plain or record.get("boot_id") not in (boot_id, None):
+            break
+        if level in ("error", "critical"):
+            at = instant(record.get("time"))
+            message = " ".join(str(record.get("message")).split())
+            return message if at is None else f"{ago(at)}: {message}"
+    # What Python or the configuration's reader printed, before there was a log.
+    return " ".join(plain[-3:]).strip()
+
+
+def _data_directory(root: Path, service_user: str | None) -> Finding | None:
+    path = shlex.quote(str(root))
+    try:
+        uid = os.stat(root).st_uid
+        if service_user:
+            uid = pwd.getpwnam(service_user).pw_uid
+        foreign = next((one for one in _files(root) if _is_foreign(one, uid)), None)
+        space = os.statvfs(root)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except PermissionError:
+        return skipped("data.denied", f"not checked: this user may not read {root}; use sudo")
+    except KeyError:
+        return failed(
+            "data.no_user",
+            f"the service's user {service_user} does not exist",
+            "create it",
+            f"useradd --system --home-dir {path} --shell /usr/sbin/nologin {service_user}",
+        )
+    if foreign is not None:
+        return failed(
+            "data.owner",
+            f"{foreign} belongs to root, not to the node's user: root may have run a node here",
+            "give root's files back",
+            f"chown -R --from=root {service_user or uid}:{'' if service_user else os.stat(root).st_gid} {path}",
+        )
+    free_bytes = space.f_bavail * space.f_frsize
+    if free_bytes < LEAST_FREE_BYTES or (space.f_files and not space.f_favail):
+        return failed(
+            "data.full",
+            f"the file system of {root} is full",
+            "free space; old logs and quarantine/ can go, but never novacron.db-wal",
+            f"df -h {path}; df -i {path}",
+        )
+    return ok(f"{root} has the right owner, {readable(free_bytes)} free")
+
+
+def _is_foreign(path: Path, node_uid: int) -> bool:
+    return node_uid != 0 and path.lstat().st_uid == 0
+
+
+def _files(root: Path) -> Iterator[Path]:
+    """The directory and its first two levels, which hold all that a node needs to start."""
+    yield root
+    for entry in root.iterdir():
+        if entry.name not in _NOT_THE_NODES:
+            yield entry
+            if entry.is_dir() and not entry.is_symlink():
+                yield from entry.iterdir()

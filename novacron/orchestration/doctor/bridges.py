@@ -1,0 +1,55 @@
+"""Whether a VM can be connected to a bridge of ``vm.bridges``."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shlex
+import socket
+import struct
+from typing import Final
+
+from novacron.orchestration.doctor.findings import NETWORK_UNIT, Finding, failed, from_error, ok
+from novacron.vm.errors import VmError
+from novacron.vm.qemu.bridge import open_tap
+
+_SIOCGIFFLAGS: Final = 0x8913
+_IFF_UP: Final = 0x1
+
+
+async def check_bridge(name: str) -> Finding:
+    quoted = shlex.quote(name)
+    try:
+        socket.if_nametoindex(name)
+    except OSError:
+        return failed(
+            "bridge.missing",
+            f"this host has no bridge {name}",
+            "add it to the host's network configuration, or remove it from vm.bridges; until the "
+            "next reboot",
+            f"ip link add {quoted} type bridge && ip link set {quoted} up",
+        )
+    try:
+        # The tap device disappears with its descriptor.
+        os.close(open_tap(name))
+    except VmError as exc:
+        return from_error(
+            "bridge.no_tap",
+            exc,
+            "read the log of the service that creates tap devices",
+            f"journalctl -u {NETWORK_UNIT} -n 20",
+        )
+    if not _is_up(name):
+        return failed(
+            "bridge.down",
+            f"{name} is down, so its VMs have no network",
+            "bring it up",
+            f"ip link set {quoted} up",
+        )
+    return ok("is up, and a tap device could be attached")
+
+
+def _is_up(name: str) -> bool:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
+        answer = fcntl.ioctl(control, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
+    return bool(struct.unpack_from("H", answer, 16)[0] & _IFF_UP)

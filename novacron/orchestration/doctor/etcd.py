@@ -1,0 +1,121 @@
+"""Whether etcd can run under the node's unit, and whether the cluster has its quorum."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.cluster.state.voters.process import PACKAGE, guarded
+from novacron.component import JsonObject
+from novacron.orchestration.doctor.findings import (
+    NODE_UNIT,
+    Finding,
+    drop_in,
+    failed,
+    ok,
+    skipped,
+    warning,
+)
+from novacron.orchestration.doctor.versions import ETCD, unsupported
+
+_STATUS: Final = "novacron cluster status"
+
+
+async def installed_version() -> str | None:
+    """Execute etcd as the node does to start it. None: it is not installed.
+
+    Raises OSError: it cannot be executed; the text is what it printed.
+    """
+    program = shutil.which("etcd")
+    if program is None:
+        return None
+    done = await trio.run_process(
+        guarded([program, "--version"]), capture_stdout=True, stderr=subprocess.STDOUT, check=False
+    )
+    output = done.stdout.decode(errors="replace").strip()
+    found = re.search(r"Version: (\d+\.\d+\S*)", output)
+    if done.returncode or found is None:
+        raise OSError(f"{output[:200] or 'no output'} (exit status {done.returncode})")
+    return found[1]
+
+
+async def check_etcd(*, in_cluster: bool, external: bool) -> Finding:
+    """*external*: ``dwcp.ass.endpoints`` names an etcd that the nodes do not run."""
+    if external:
+        return skipped("etcd.external", "not needed here: dwcp.ass.endpoints names another")
+    try:
+        version = await installed_version()
+    except OSError as exc:
+        summary = f"the node cannot execute etcd, so it cannot vote: {exc}"
+        if "setpriv" in str(exc) and "not permitted" in str(exc):
+            finding = failed(
+                "etcd.sandbox",
+                summary,
+                "allow the system call that setpriv needs",
+                *drop_in(NODE_UNIT, "etcd", "SystemCallFilter=capset"),
+            )
+        else:
+            finding = failed(
+                "etcd.broken", summary, "reinstall it", f"apt install --reinstall {PACKAGE}"
+            )
+        return finding if in_cluster else finding._replace(status="warning")
+    if version is None and not in_cluster:
+        return skipped("etcd.not_needed", "not installed; only a cluster needs it")
+    if version is None:
+        return warning(
+            "etcd.missing",
+            "etcd is not installed, so this node cannot vote; fail-over needs three voters",
+            "install it; its own service can stay off",
+            f"apt install {PACKAGE} && systemctl disable --now etcd",
+        )
+    return unsupported(ETCD, version) or ok(f"{version}, and the node can execute it")
+
+
+def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path) -> Finding:
+    """*cluster* is the response of the operation ``cluster.read``."""
+    voters = [one for one in cluster["voters"] if one["role"] == "voter"]
+    down = [one for one in voters if one["state"] in ("down", "does not answer")]
+    count = f"{len(voters) - len(down)} of {len(voters)} voters are up"
+    names = ", ".join(one["name"] for one in down)
+    if any(one["node_id"] == node_id for one in down):
+        return failed(
+            "quorum.own_etcd_down",
+            f"this node's etcd is not running; {count}",
+            "see why it ended; the node keeps restarting it",
+            f"tail {etcd_log}",
+            "novacron logs --component state -n 10",
+        )
+    if cluster["leader"] is None or len(down) * 2 >= len(voters):
+        return failed(
+            "quorum.lost",
+            f"no quorum, so no fail-over: {count if voters else cluster['why']}",
+            f"bring back {names}; only if they are lost for good, use `novacron cluster recover`"
+            if down
+            else "check that the nodes reach each other, also on etcd's port (dwcp.ass.port)",
+            _STATUS,
+        )
+    if down:
+        return warning(
+            "quorum.voter_down", f"{count}; down: {names}", f"bring back {names}", _STATUS
+        )
+    # An external etcd may have more members than the endpoints that are named.
+    if len(voters) < 3 and not cluster["why"].startswith("dwcp.ass.endpoints"):
+        obstacles = [
+            f"{one['name']}: {one['cannot_vote']}"
+            for one in cluster["others"]
+            if one["cannot_vote"]
+        ]
+        return warning(
+            "quorum.too_few_voters",
+            f"the quorum is lost with {' or '.join(one['name'] for one in voters)}: "
+            "fail-over needs three voters",
+            "; ".join(obstacles[:3])
+            or "have three nodes with etcd; they become voters by themselves",
+            _STATUS,
+        )
+    return ok(f"{count}, {cluster['leader']} leads")

@@ -1,0 +1,81 @@
+"""What a check found, and the report of all checks. The command line uses it without a node."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from typing import Any, Final, Literal
+
+from novacron.errors import NovaCronError
+from novacron.record import Record
+
+Status = Literal["ok", "skipped", "warning", "failed"]
+BY_SEVERITY: Final[tuple[Status, ...]] = ("ok", "skipped", "warning", "failed")
+
+NODE_UNIT: Final = "novacron.service"
+LAUNCHER_UNIT: Final = "novacron-launcher.service"
+NETWORK_UNIT: Final = "novacron-network.service"
+DRAIN_UNIT: Final = "novacron-drain.service"
+
+
+class Finding(Record):
+    status: Status
+    code: str
+    """Stable, for scripts and tests: ``kvm.absent``. Empty where all is well."""
+    summary: str
+    remedy: str = ""
+    commands: Sequence[str] = ()
+    """Shell lines that carry out the remedy, as root on the checked host."""
+
+
+def ok(summary: str) -> Finding:
+    return Finding("ok", "", summary)
+
+
+def skipped(code: str, summary: str) -> Finding:
+    """The check does not apply to this host, or depends on one that failed."""
+    return Finding("skipped", code, summary)
+
+
+def warning(code: str, summary: str, remedy: str, *commands: str) -> Finding:
+    """VMs run, but slower or less safely than they could."""
+    return Finding("warning", code, summary, remedy, commands)
+
+
+def failed(code: str, summary: str, remedy: str, *commands: str) -> Finding:
+    """Something that this host is configured to do does not work."""
+    return Finding("failed", code, summary, remedy, commands)
+
+
+def from_error(code: str, error: NovaCronError, remedy: str, *commands: str) -> Finding:
+    """A failure in the words of *error*. *remedy* and *commands* stand in where it has no remedy."""
+    summary = f"{error.what}: {error.why}" if error.why else error.what
+    if error.key:
+        summary += f" [{error.key}]"
+    if error.remedy:
+        return failed(code, summary, error.remedy)
+    return failed(code, summary, remedy, *commands)
+
+
+def drop_in(unit: str, name: str, setting: str) -> tuple[str, ...]:
+    """The commands that add *setting* to *unit* and put it into effect."""
+    directory = f"/etc/systemd/system/{unit}.d"
+    file = shlex.quote(f"{directory}/{name}.conf")
+    return (
+        f"mkdir -p {directory}",
+        f"printf '%s\\n' '[Service]' {shlex.quote(setting)} > {file}",
+        f"systemctl daemon-reload && systemctl restart {unit}",
+    )
+
+
+def report(node: str, findings: Sequence[tuple[str, Finding]]) -> dict[str, Any]:
+    """The response of the operation ``node.doctor``, from each check's name and finding."""
+    statuses = {finding.status for _, finding in findings}
+    return {
+        "node": node,
+        "status": next((one for one in ("failed", "warning") if one in statuses), "ok"),
+        "findings": [
+            {"check": check, **finding._asdict(), "commands": list(finding.commands)}
+            for check, finding in findings
+        ],
+    }

@@ -1,0 +1,146 @@
+"""Checks of the launcher, and of the sandbox that it gives each VM."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import signal
+import tempfile
+import uuid
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.orchestration.doctor.findings import (
+    LAUNCHER_UNIT,
+    Finding,
+    from_error,
+    ok,
+    skipped,
+    warning,
+)
+from novacron.record import Record
+from novacron.units import MIB
+from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.qemu.launcher import Launch, Launcher
+from novacron.vm.qemu.processes import wait_ended
+
+ANSWER_SECONDS: Final = 5.0
+"""The client itself waits much longer, for a launcher that is being restarted."""
+KILL_SECONDS: Final = 2.0
+
+NEEDS_LAUNCHER: Final = skipped("launcher.needed", "not checked: needs the launcher")
+
+
+class Probed(Record):
+    output: str
+    limited: bool
+    """Whether the launcher could set the memory and CPU limits of its control group."""
+
+
+async def probe(launcher: Launcher, *argv: str, directory: Path | None = None) -> Probed:
+    """Run a short program exactly as the launcher runs QEMU; it may write to *directory*.
+
+    Raises VmError: it cannot be started.
+    """
+    # The launcher forgets a process of such a name when it ends, so a crash leaves no entry.
+    id = f"output-{uuid.uuid4()}"
+    launch = Launch(id, argv, str(directory or "/"), memory_max=256 * MIB, cpu_max=1.0)
+    if directory is not None:
+        await launcher.admit(str(directory))
+    with tempfile.TemporaryFile(buffering=0) as output:
+        try:
+            child = await launcher.start_with_output(launch, output.fileno())
+            await wait_ended(child.pid, child.started)
+        except trio.Cancelled:
+            with trio.move_on_after(KILL_SECONDS, shield=True), contextlib.suppress(VmError):
+                await launcher.kill(id, signal.SIGKILL)
+            raise
+        text = os.pread(output.fileno(), 4096, 0).decode(errors="replace")
+    return Probed(text.strip(), child.limited)
+
+
+async def _reach(launcher: Launcher) -> tuple[int, int]:
+    """The running launcher's version, and the uid of its VMs. Raises VmError."""
+    with trio.move_on_after(ANSWER_SECONDS):
+        return await launcher.hello()
+    raise VmUnresponsiveError(
+        "the launcher is not running or hangs, so no VM can start",
+        why=f"no answer on {launcher.socket} within {ANSWER_SECONDS:g} s",
+    )
+
+
+async def is_reachable(launcher: Launcher) -> bool:
+    """For checks that depend on the launcher: its failure is reported once, by its own check."""
+    try:
+        await _reach(launcher)
+    except VmError:
+        return False
+    return True
+
+
+async def vm_user(launcher: Launcher) -> str:
+    """The name of the user that QEMU runs as."""
+    _, uid = await launcher.hello()
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+async def check_launcher(launcher: Launcher) -> Finding:
+    try:
+        running, uid = await _reach(launcher)
+    except VmError as exc:
+        return from_error(
+            "launcher.unreachable",
+            exc,
+            "see why it stopped, and start it",
+            f"journalctl -u {LAUNCHER_UNIT} -n 20",
+            f"systemctl restart {LAUNCHER_UNIT}",
+        )
+    installed = await launcher.installed_version()
+    if running < installed:
+        return warning(
+            "launcher.outdated",
+            f"the launcher runs version {running}, but version {installed} is installed",
+            "reload it; VMs keep running",
+            f"systemctl reload {LAUNCHER_UNIT}",
+        )
+    user = await vm_user(launcher)
+    if uid == os.geteuid():
+        return warning(
+            "launcher.same_user",
+            f"VMs run as the node's own user {user}, who owns the cluster's keys",
+            "for production, install NovaCron as a service, which runs VMs as novacron-vm",
+        )
+    return ok(f"version {running}, runs VMs as {user}")
+
+
+async def check_limits(launcher: Launcher) -> Finding:
+    if not await is_reachable(launcher):
+        return NEEDS_LAUNCHER
+    if (await probe(launcher, "true")).limited:
+        return ok("each VM has a cgroup with memory and CPU limits")
+    return warning(
+        "cgroups.no_limits",
+        "VMs get no memory and CPU limits, so one QEMU can starve the host",
+        f"boot with cgroup v2 (systemd.unified_cgroup_hierarchy=1), and run {LAUNCHER_UNIT} "
+        "with Delegate=yes",
+    )
+
+
+async def check_landlock(launcher: Launcher) -> Finding:
+    if not await is_reachable(launcher):
+        return NEEDS_LAUNCHER
+    # Anybody may list the root directory, unless Landlock forbids it.
+    if "Permission denied" in (await probe(launcher, "ls", "/")).output:
+        return ok("confines each VM to its own files")
+    return warning(
+        "landlock.off",
+        "Landlock is not in effect, so a compromised QEMU could open other VMs' disks",
+        "boot Linux 5.13 or newer with landlock in its lsm= list; in a container, allow the "
+        "landlock_* system calls",
+    )

@@ -1,0 +1,189 @@
+"""Whether the node and its VMs can write to a storage pool, and what stands in the way."""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import re
+import shlex
+import shutil
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.orchestration.doctor.findings import (
+    LAUNCHER_UNIT,
+    Finding,
+    drop_in,
+    failed,
+    from_error,
+    ok,
+    skipped,
+    warning,
+)
+from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
+from novacron.text import readable
+from novacron.vm.errors import VmError
+from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.storage.pools import Pool, Pools, Space
+
+LOW_SPACE_SHARE: Final = 0.05
+CLEANUP_SECONDS: Final = 5.0
+HIDDEN_BY_UNITS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
+"""By ProtectHome= and PrivateTmp=; ReadWritePaths= does not bring them back."""
+MOUNTS = Path("/proc/self/mountinfo")
+
+
+async def check_pool(
+    pools: Pools, pool: Pool, launcher: Launcher, reserved_bytes: int, unit: str | None
+) -> Finding:
+    """*unit* is the systemd service that runs the node, if one does."""
+    place = pool.new_place()  # If the node crashes now, its next start deletes this.
+    try:
+        space = await pools.space(pool)
+        await pools.check(pool)
+        await trio.to_thread.run_sync(_write_as_node, place, abandon_on_cancel=True)
+    except (VmError, OSError) as exc:
+        await _remove(place)
+        return await trio.to_thread.run_sync(_node_cannot_write, pool, exc, unit)
+    try:
+        if not await is_reachable(launcher):
+            return judge_space(pool, space, reserved_bytes) or skipped(
+                "launcher.needed", f"the node can write to {pool.path}; VMs need the launcher"
+            )
+        problem = await _write_as_vm(pool, place, launcher)
+    finally:
+        await _remove(place)
+    return (
+        problem
+        or judge_space(pool, space, reserved_bytes)
+        or ok(f"{pool.path} is writable, {readable(space.free_bytes)} free")
+    )
+
+
+def judge_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
+    free = f"{pool.path} has {readable(space.free_bytes)} of {readable(space.size_bytes)} free"
+    remedy = "delete unused images, snapshots or VMs, or grow the file system"
+    if space.free_bytes <= reserved_bytes:
+        reserve = f"vm.reserved_disk_bytes keeps {readable(reserved_bytes)}"
+        return failed("pool.full", f"{free} and {reserve}: no new disk fits", remedy)
+    if space.free_bytes < LOW_SPACE_SHARE * space.size_bytes:
+        return warning("pool.low_space", f"{free}; VMs pause when it is full", remedy)
+    return None
+
+
+def _write_as_node(place: Path) -> None:
+    place.mkdir(0o700)
+    with (place / "node").open("wb", buffering=0) as file:
+        file.write(b"test")
+        os.fsync(file.fileno())
+
+
+async def _remove(place: Path) -> None:
+    with trio.move_on_after(CLEANUP_SECONDS, shield=True):
+        await trio.to_thread.run_sync(shutil.rmtree, place, True, abandon_on_cancel=True)
+
+
+def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -> Finding:
+    """Touches no file of the pool: its server may be gone."""
+    cause = error if isinstance(error, OSError) else error.__cause__
+    number = cause.errno if isinstance(cause, OSError) else None
+    path, user = shlex.quote(str(pool.path)), pwd.getpwuid(os.geteuid()).pw_name
+    chown = f"chown {user}: {path}"
+    hidden = next((top for top in HIDDEN_BY_UNITS if pool.path.is_relative_to(top)), None)
+    if unit and hidden and number in (errno.ENOENT, errno.EACCES):
+        return failed(
+            "pool.hidden",
+            f"{pool.path} is below {hidden}, which {unit} hides from the node",
+            "move or bind-mount the pool below /srv, change vm.pools, and restart the node",
+        )
+    if number == errno.ENOENT:
+        return failed(
+            "pool.missing",
+            f"{pool.path} does not exist",
+            "mount its file system; or, for a new pool, create the directory",
+            f"mkdir -p {path} && {chown}",
+        )
+    if number == errno.EROFS and unit and not _file_system_is_read_only(pool.path):
+        return failed(
+            "pool.sandbox",
+            f"{pool.path} is read-only inside {unit}",
+            "allow it in a drop-in, and give it to the node's user",
+            chown,
+            *_allow_writing(unit, pool),
+        )
+    if number == errno.EROFS:
+        return failed(
+            "pool.read_only",
+            f"the file system of {pool.path} is read-only",
+            "look for disk errors in the kernel's log, then mount it read-write",
+            f"findmnt --target {path}",
+        )
+    if number in (errno.EACCES, errno.EPERM):
+        own = " ".join(f"-name {one.name} -o" for one in (pool.images, pool.machines))
+        return failed(
+            "pool.permission",
+            f"the node's user {user} may not write to {pool.path}",
+            "give it to that user, who must also be able to enter every directory above",
+            chown,
+            f"find {path} -mindepth 1 -maxdepth 1 \\( {own} -name {pool.incoming.name} \\) "
+            f"-exec chown -R {user}: {{}} +",
+        )
+    if number in (errno.ENOSPC, errno.EDQUOT):
+        return failed(
+            "pool.full",
+            f"{pool.path} is full",
+            "delete unused images, snapshots or VMs, or grow the file system",
+            f"df -h {path}; df -i {path}",
+        )
+    why = error.why if isinstance(error, VmError) else f"{pool.path}: {error.strerror}"
+    return failed("pool.unusable", why, "check the path in vm.pools, and its disk or file server")
+
+
+async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding | None:
+    file = place / "vm"
+    try:
+        said = (await probe(launcher, "touch", str(file), directory=place)).output
+    except VmError as exc:
+        if exc.remedy:
+            return from_error("pool.vm_access", exc, "")
+        said = exc.why
+    if await trio.Path(file).exists():
+        return None
+    reason = said.rpartition(": ")[2]
+    summary = f"the VMs' user {await vm_user(launcher)} cannot write to {pool.path}: {reason}"
+    if reason == os.strerror(errno.EROFS):
+        return failed(
+            "pool.launcher_sandbox",
+            summary,
+            "allow it in a drop-in of the launcher",
+            *_allow_writing(LAUNCHER_UNIT, pool),
+        )
+    return failed(
+        "pool.vm_access",
+        summary,
+        f"let that user enter every directory above, and check that {LAUNCHER_UNIT} does not hide it",
+        f"namei -l {shlex.quote(str(pool.path))}",
+    )
+
+
+def _allow_writing(unit: str, pool: Pool) -> tuple[str, ...]:
+    # The dash lets the service start while the pool is not mounted.
+    value = f"-{pool.path}".replace("%", "%%")
+    if re.search(r"""[\s"'\\]""", value):
+        value = '"' + re.sub(r'(["\\])', r"\\\1", value) + '"'
+    name = re.sub(r"[^\w.-]", "_", pool.name)
+    return drop_in(unit, f"pool-{name}", f"ReadWritePaths={value}")
+
+
+def _file_system_is_read_only(path: Path) -> bool:
+    """Whether the file system itself is, as opposed to the unit's view of it."""
+    depth, read_only = -1, False
+    for line in MOUNTS.read_text(errors="surrogateescape").splitlines():
+        fields = line.split(" ")
+        point = Path(re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), fields[4]))
+        if path.is_relative_to(point) and len(point.parts) >= depth:
+            depth, read_only = len(point.parts), fields[-1].split(",")[0] == "ro"
+    return read_only

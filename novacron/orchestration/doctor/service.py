@@ -1,0 +1,176 @@
+"""The list of checks, and the few that need nothing but the node."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import platform
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from novacron import __version__
+from novacron.component import JsonObject, NodeView
+from novacron.config.schema import VmSettings
+from novacron.data_directory import DataDirectory
+from novacron.environment.machine import Machine as Host
+from novacron.errors import NovaCronError
+from novacron.orchestration.doctor import bridges, etcd, host, kvm, launcher, pools, versions
+from novacron.orchestration.doctor.findings import (
+    NODE_UNIT,
+    Finding,
+    failed,
+    from_error,
+    ok,
+    report,
+    warning,
+)
+from novacron.orchestration.doctor.runner import Check, run_checks
+from novacron.orchestration.doctor.trial_vm import CLEANUP_SECONDS, TrialVm
+from novacron.orchestration.peers import Node, Peers
+from novacron.vm.errors import VmError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.storage.pools import Pools
+
+if TYPE_CHECKING:
+    from novacron.cluster.state.component import State
+
+log = logging.getLogger("novacron.orchestration")
+
+
+class Doctor:
+    """Constructed in a worker thread when the node starts: it notes which code is installed."""
+
+    def __init__(
+        self,
+        own: Node,
+        node: NodeView,
+        settings: VmSettings,
+        data: DataDirectory,
+        hypervisor: Hypervisor,
+        storage: Pools,
+        peers: Peers,
+        state: State | None,
+    ) -> None:
+        self._own = own
+        self._node = node
+        self._settings = settings
+        self._data = data
+        self._hypervisor = hypervisor
+        self._pools = storage
+        self._peers = peers
+        self._state = state
+        self._launcher = Launcher(settings, data)
+        self._trial_vm = TrialVm(own.id, hypervisor, self._launcher, storage)
+        self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)
+        peers.answer(versions.HOST_VERSIONS, self._answer_versions)
+
+    async def remove_leftovers(self) -> None:
+        """Remove the test VM of a run during which the node crashed."""
+        try:
+            with trio.move_on_after(CLEANUP_SECONDS):
+                await self._trial_vm.remove_leftovers()
+        except VmError as exc:
+            log.warning("the test VM of novacron doctor could not be removed: %s", exc)
+
+    async def run(self, timeout_seconds: float) -> JsonObject:
+        return report(self._own.name, await run_checks(self._checks(), timeout_seconds))
+
+    def _checks(self) -> dict[str, Check]:
+        settings, this_host = self._settings, Host()
+        unit = host.own_unit(this_host)
+        in_cluster = bool(self._peers.all())
+        external_etcd = self._state is not None and self._state.uses_external_etcd
+        accelerator = self._hypervisor.accelerator_name
+        checks: dict[str, Check] = {
+            "node": self._check_node,
+            "python": _check_python,
+            "launcher": partial(launcher.check_launcher, self._launcher),
+            "qemu": self._check_qemu,
+            "kvm": partial(kvm.check_kvm, self._launcher, settings.accelerator, accelerator),
+            "vm": self._trial_vm.check,
+            "cgroups": partial(launcher.check_limits, self._launcher),
+            "landlock": partial(launcher.check_landlock, self._launcher),
+            "huge-pages": partial(host.check_huge_pages, this_host),
+            "clock": partial(host.check_clock, this_host),
+            "shutdown": partial(host.check_shutdown, this_host, unit),
+            "etcd": partial(etcd.check_etcd, in_cluster=in_cluster, external=external_etcd),
+        }
+        if in_cluster or external_etcd:
+            checks["quorum"] = self._check_quorum
+        if in_cluster:
+            checks["peers"] = self._check_peers
+        for pool in self._pools.all():
+            checks[f"pool {pool.name}"] = partial(
+                pools.check_pool,
+                self._pools,
+                pool,
+                self._launcher,
+                settings.reserved_disk_bytes,
+                unit,
+            )
+        for name in settings.bridges:
+            checks[f"bridge {name}"] = partial(bridges.check_bridge, name)
+        return checks
+
+    async def _check_node(self) -> Finding:
+        installed = await trio.to_thread.run_sync(
+            versions.code_fingerprint, versions.PACKAGE_DIRECTORY
+        )
+        if installed != self._code_at_start:
+            return warning(
+                "node.outdated",
+                "NovaCron was upgraded or changed after this node started, which runs the old code",
+                "restart the node; VMs keep running",
+                f"systemctl restart {NODE_UNIT}",
+            )
+        if degraded := self._node.degraded():
+            return warning(
+                "node.degraded",
+                "; ".join(f"{one['name']} is degraded: {one['why']}" for one in degraded),
+                "; ".join(str(one["remedy"]) for one in degraded if one.get("remedy"))
+                or "see the components' state",
+                "novacron components",
+            )
+        return ok(f"NovaCron {__version__}, no component is degraded")
+
+    async def _check_qemu(self) -> Finding:
+        try:
+            version = (await self._hypervisor.qemu()).text
+        except VmError as exc:
+            return from_error("qemu.unusable", exc, "install QEMU again")
+        return versions.unsupported(versions.QEMU, version) or ok(version)
+
+    async def _check_quorum(self) -> Finding:
+        if self._state is None or not self._state.available:
+            return failed(
+                "quorum.component_down",
+                "this node takes no part in the cluster's state: its component state is down",
+                "see why",
+                "novacron components",
+            )
+        cluster = await self._state.describe()
+        return etcd.judge_quorum(cluster, self._own.id, self._data.log / "etcd.log")
+
+    async def _check_peers(self) -> Finding:
+        return await versions.check_peers(self._peers, await self._versions())
+
+    async def _versions(self) -> dict[str, str | None]:
+        """Of the programs that must work together across hosts; None for one that does not run."""
+        found: dict[str, str | None] = {"NovaCron": __version__, "QEMU": None, "etcd": None}
+        with contextlib.suppress(NovaCronError):
+            found["QEMU"] = (await self._hypervisor.qemu()).text
+        with contextlib.suppress(OSError):
+            found["etcd"] = await etcd.installed_version()
+        return found
+
+    async def _answer_versions(self, node: str, request: JsonObject) -> JsonObject:
+        return {"versions": await self._versions(), "time": time.time()}
+
+
+async def _check_python() -> Finding:
+    version = platform.python_version()
+    return versions.unsupported(versions.PYTHON, version) or ok(version)

@@ -1,0 +1,175 @@
+"""A throw-away VM, started the way every VM is, whose guest proves that it ran.
+
+The guest is one boot sector. It turns a random challenge into a response, writes that to its disk and
+to its serial console, and later powers itself off, so that its QEMU ends even if the node has crashed.
+The VM is on no record; its id is fixed for each node, so that the next run finds what a crash left.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import shutil
+import signal
+import uuid
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.doctor.findings import LAUNCHER_UNIT, Finding, failed, from_error, ok
+from novacron.orchestration.doctor.launcher import NEEDS_LAUNCHER, is_reachable
+from novacron.units import MIB
+from novacron.vm.description import Disk, Machine, Nic
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.command_line import CONSOLE_LOG, FIRST_DISK_SLOT, MONITOR
+from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.qemu.processes import Process, is_running, wait_ended
+from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.storage import qemu_img, volumes
+from novacron.vm.storage.pools import LOCAL, Pools
+
+NAME: Final = "novacron-doctor"
+MEMORY_BYTES: Final = 32 * MIB
+DISK_BYTES: Final = 16 * MIB
+LIFETIME_SECONDS = 60
+"""From the guest's response until it powers itself off."""
+CLEANUP_SECONDS: Final = 10.0
+POLL_SECONDS: Final = 0.02
+_CHALLENGE_OFFSET: Final = 256
+_CHALLENGE_BYTES: Final = 32
+_ID_NAMESPACE: Final = uuid.UUID("6f1d3c0e-52a7-4c4b-9a55-0d0c70a1d0c7")
+
+
+def boot_sector(challenge: bytes) -> bytes:
+    """16-bit x86 code, which the BIOS loads at 0x7c00 with the boot drive in dl."""
+    wait = (LIFETIME_SECONDS * 1_000_000 >> 16).to_bytes(2, "little").hex()
+    code = bytes.fromhex(
+        "31c0 8ed8 8ec0 fc"  # ds = es = 0; cld
+        "be007d bf007e b92000"  # si = challenge; di = response at 0x7e00; cx = 32
+        "ac 240f 0461 aa e2f8"  # for each byte: (byte & 15) + 'a'
+        "b80103 bb007e b90200 b600 cd13"  # int 0x13: write the response to the second sector
+        "be007e b92000 baf803 f36e"  # rep outsb: the response to the serial port 0x3f8
+        f"b486 b9{wait} 31d2 cd15"  # int 0x15: wait cx:dx microseconds
+        "ba0406 b80020 ef"  # ACPI power-off: 0x2000 to the port 0x604
+        "f4 ebfd"  # halt until then
+    )
+    return (code.ljust(_CHALLENGE_OFFSET, b"\0") + challenge).ljust(510, b"\0") + b"\x55\xaa"
+
+
+class TrialVm:
+    def __init__(
+        self, node_id: str, hypervisor: Hypervisor, launcher: Launcher, pools: Pools
+    ) -> None:
+        self.id = str(uuid.uuid5(_ID_NAMESPACE, node_id))
+        self._hypervisor = hypervisor
+        self._launcher = launcher
+        self._pools = pools
+        self._run_directory = hypervisor.directory(self.id)
+        self._disk_directory = pools.get(LOCAL).place(volumes.directory_of(self.id))
+        self._turn = trio.Lock()
+
+    async def check(self) -> Finding:
+        if not await is_reachable(self._launcher):
+            return NEEDS_LAUNCHER
+        async with self._turn:
+            try:
+                await self.remove_leftovers()
+                return await self._run()
+            except NovaCronError as exc:
+                return from_error("vm.no_start", exc, "fix the other findings first")
+            except OSError as exc:
+                return failed(
+                    "vm.no_start",
+                    f"cannot start a VM: {exc}",
+                    f"check the pool {LOCAL}, and look for drop-ins that restrict the units",
+                    f"systemctl cat novacron.service {LAUNCHER_UNIT}",
+                )
+            finally:
+                with trio.move_on_after(CLEANUP_SECONDS, shield=True):
+                    await self.remove_leftovers()
+
+    async def remove_leftovers(self) -> None:
+        """End the VM and delete its files. Costs two looks at the disk where there is nothing.
+
+        Raises VmError: the launcher cannot be asked; the files stay, as a reminder.
+        """
+        if await trio.Path(self._run_directory).exists():
+            for child in await self._launcher.children():
+                if child.id == self.id:
+                    with contextlib.suppress(VmNotFoundError):  # It has ended.
+                        await self._launcher.kill(self.id, signal.SIGKILL)
+                    await wait_ended(child.pid, child.started)
+                    with contextlib.suppress(VmNotFoundError):
+                        await self._launcher.forget(self.id)
+        await trio.to_thread.run_sync(self._remove_files)
+
+    def _remove_files(self) -> None:
+        for directory in (self._disk_directory, self._run_directory):
+            shutil.rmtree(directory, ignore_errors=True)
+
+    async def _run(self) -> Finding:
+        facts = await self._hypervisor.facts()
+        challenge = secrets.token_bytes(_CHALLENGE_BYTES)
+        response = bytes((byte & 15) + ord("a") for byte in challenge)
+        disk = await self._create_disk(challenge)
+        machine = Machine(
+            id=self.id,
+            name=NAME,
+            memory_bytes=MEMORY_BYTES,
+            machine_type=facts.qemu.machine_type,
+            disks=(disk,),
+            nics=(Nic(mac="52:54:00:00:00:01"),),
+        )
+        started_at = trio.current_time()
+        process = (await self._hypervisor.start(machine, {})).process
+        if not await self._console_shows(response, process):
+            said = await trio.to_thread.run_sync(self._hypervisor.failure, self.id)
+            how = await self._hypervisor.how_it_ended(self.id)
+            return failed(
+                "vm.qemu_ended",
+                f"QEMU ended before its guest ran ({how or 'no status'}): {said or 'no message'}",
+                "fix what QEMU names; if it was killed, the kernel's log says why",
+                "journalctl -k -n 20",
+            )
+        seconds = trio.current_time() - started_at
+        # Without its monitor the node could neither pause nor stop nor migrate a VM.
+        (await Monitor.open(self._run_directory / MONITOR, lambda name, data: None)).close()
+        if response not in await trio.Path(self._hypervisor.path(disk)).read_bytes():
+            return failed(
+                "vm.disk_not_written",
+                "a test guest ran, but what it wrote did not reach its disk",
+                f"check the file system of the pool {LOCAL}",
+                "journalctl -k -n 20",
+            )
+        return ok(
+            f"a test VM booted and wrote to its disk in {seconds:.1f} s ({facts.accelerator.name})"
+        )
+
+    async def _create_disk(self, challenge: bytes) -> Disk:
+        pool = self._pools.get(LOCAL)
+        await self._pools.check(pool)
+        file = volumes.first_file(self.id, "root")
+        async with volumes.making(pool, file) as path:
+            raw = path.with_suffix(".raw")
+            await trio.to_thread.run_sync(_write_raw_disk, raw, boot_sector(challenge))
+            await qemu_img.convert(raw, path, format="raw", what="cannot create a test disk")
+        return Disk(name="root", file=file, size_bytes=DISK_BYTES, slot=FIRST_DISK_SLOT)
+
+    async def _console_shows(self, response: bytes, process: Process) -> bool:
+        """Wait for *response* on the serial console; False once QEMU has ended without it."""
+        console = trio.Path(self._run_directory / CONSOLE_LOG)
+        while is_running(process.pid, process.started):
+            with contextlib.suppress(FileNotFoundError):
+                if response in await console.read_bytes():
+                    return True
+            await trio.sleep(POLL_SECONDS)
+        return False
+
+
+def _write_raw_disk(path: Path, first_sector: bytes) -> None:
+    with path.open("wb") as file:
+        file.write(first_sector)
+        file.truncate(DISK_BYTES)

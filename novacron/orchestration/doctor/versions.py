@@ -1,0 +1,125 @@
+"""Versions: what is supported, whether the node runs what is installed, and what other nodes run."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import re
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.record import Record
+
+HOST_VERSIONS: Final = "host.versions"
+"""The peer request for a node's versions and its time."""
+PEER_SECONDS: Final = 10.0
+MAX_SKEW_SECONDS: Final = 2.0
+MOST_NAMES: Final = 5
+PACKAGE_DIRECTORY: Final = Path(__file__).parents[2]
+
+
+class Supported(Record):
+    name: str
+    oldest: tuple[int, ...]
+    newest: tuple[int, ...]
+    """A shorter one includes all that begin so."""
+
+
+QEMU: Final = Supported("QEMU", (6, 2), (11,))
+ETCD: Final = Supported("etcd", (3, 4), (3, 6))
+PYTHON: Final = Supported("Python", (3, 11), (3, 14))
+
+
+def unsupported(supported: Supported, version: str) -> Finding | None:
+    name, oldest, newest = supported
+    numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:2])
+    span = " to ".join(".".join(map(str, end)) for end in (oldest, newest))
+    if numbers < oldest:
+        return failed(
+            f"{name.lower()}.too_old", f"{name} {version} is too old", f"install {name} {span}"
+        )
+    if numbers[: len(newest)] > newest:
+        return warning(
+            f"{name.lower()}.too_new",
+            f"{name} {version} is newer than this release of NovaCron supports",
+            f"upgrade NovaCron, or install {name} {span}",
+        )
+    return None
+
+
+def code_fingerprint(directory: Path) -> str:
+    """Changes when the code in *directory* is replaced, also by a build of the same version. Blocks."""
+    digest = hashlib.sha256()
+    for parent, directories, files in os.walk(directory):
+        directories[:] = sorted(set(directories) - {"__pycache__", "node_modules"})
+        for name in sorted(files):
+            if name.endswith((".py", ".so")):
+                with contextlib.suppress(FileNotFoundError):
+                    status = os.stat(os.path.join(parent, name))
+                    digest.update(repr((parent, name, status.st_size, status.st_mtime_ns)).encode())
+    return digest.hexdigest()
+
+
+async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
+    """Compare the other nodes' versions with *own*, and their clocks with this host's."""
+    problems: dict[str, list[str]] = {"unreachable": [], "clock": [], "versions": []}
+
+    async def compare(node: Node) -> None:
+        asked_at = time.time()
+        try:
+            with trio.fail_after(PEER_SECONDS):
+                theirs = await peers.ask(node.id, HOST_VERSIONS, {}, within=PEER_SECONDS)
+        except UnknownRequestError:
+            problems["versions"].append(f"{node.name} runs an older NovaCron")
+            return
+        except (NovaCronError, trio.TooSlowError):
+            problems["unreachable"].append(f"{node.name} does not answer")
+            return
+        # Their clock was read at some moment between the request and the response.
+        skew = theirs["time"] - min(max(theirs["time"], asked_at), time.time())
+        if abs(skew) > MAX_SKEW_SECONDS:
+            direction = "ahead" if skew > 0 else "behind"
+            problems["clock"].append(f"the clock of {node.name} is {abs(skew):.0f} s {direction}")
+        if different := _differences(own, theirs["versions"]):
+            problems["versions"].append(f"{node.name} has {different}")
+
+    nodes = peers.all()
+    async with trio.open_nursery() as nursery:
+        for node in nodes:
+            nursery.start_soon(compare, node)
+    remedies = {
+        "unreachable": "run `novacron doctor` on each host that does not answer",
+        "clock": "run a time service on every host",
+        "versions": "upgrade the older hosts: VMs may not migrate to an older version",
+    }
+    kinds = [kind for kind, found in problems.items() if found]
+    if not kinds:
+        others = "the other node has" if len(nodes) == 1 else f"{len(nodes)} other nodes have"
+        return ok(f"{others} the same versions and time")
+    lines = [line for kind in kinds for line in sorted(problems[kind])]
+    more = f"; and {len(lines) - MOST_NAMES} more" if len(lines) > MOST_NAMES else ""
+    return warning(
+        f"peers.{kinds[0]}",
+        "; ".join(lines[:MOST_NAMES]) + more,
+        "; ".join(remedies[kind] for kind in kinds),
+    )
+
+
+def _differences(own: Mapping[str, str | None], theirs: JsonObject) -> str:
+    """Patch releases of QEMU and etcd work together, and a missing program is its host's finding."""
+    found = []
+    for name, here in own.items():
+        there = theirs.get(name)
+        parts = None if name == "NovaCron" else 2
+        if here and there and here.split(".")[:parts] != str(there).split(".")[:parts]:
+            found.append(f"{name} {there} (here {here})")
+    return ", ".join(found)
