@@ -168,7 +168,7 @@ class Orchestration(Announcer, ObservableComponent):
             nursery.start_soon(self.rebalancer.run, self._settings.rebalance_after)
             with contextlib.suppress(NovaCronError):
                 # Without QEMU the node is healthy; who wants a machine is told.
-                await parts.hypervisor.facts()
+                await parts.hypervisor.probe_host()
 
     def _assemble(self) -> Parts:
         from novacron.orchestration.doctor.service import Doctor
@@ -292,7 +292,7 @@ class Orchestration(Announcer, ObservableComponent):
         parts = self._parts
         found = parts.admission.view(parts.power.running())
         try:
-            facts = await parts.hypervisor.facts()
+            facts = await parts.hypervisor.probe_host()
         except NovaCronError as exc:
             found["qemu"] = {"version": None, "path": None, "accelerator": None, "why": str(exc)}
         else:
@@ -300,7 +300,9 @@ class Orchestration(Announcer, ObservableComponent):
                 "version": facts.qemu.text,
                 "path": facts.qemu.path,
                 "accelerator": facts.accelerator.name,
-                "why": facts.accelerator.why,
+                "why": "; ".join(
+                    filter(None, (facts.accelerator.why, parts.hypervisor.cpu.problem))
+                ),
             }
         return found
 

@@ -16,6 +16,13 @@ Name = Annotated[str, Field(pattern=NAME_PATTERN)]
 Reference = Annotated[str, Field(min_length=1, max_length=128, pattern=r"^[A-Za-z0-9._-]+$")]
 """A name, an id, or the first four or more characters of an id."""
 
+LONGEST_CPU_MODEL = 200
+CPU_MODEL_PATTERN = rf"^[A-Za-z0-9._,+=-]{{1,{LONGEST_CPU_MODEL}}}$"
+_CPU_MODELS = (
+    "CPU model: auto (the best that all nodes have), x86-64-v2, x86-64-v3, x86-64-v4, host or another "
+    "model of QEMU, in any letter case. Flags may follow, as in Haswell,+pcid."
+)
+
 
 class Request(BaseModel):
     """Unknown fields are errors: a misspelt option must not be ignored."""
@@ -75,8 +82,8 @@ class CreateVm(Request):
     )
     cpu_model: str | None = Field(
         None,
-        pattern=r"^[A-Za-z0-9._,+=-]{1,200}$",
-        description="QEMU's name of a processor model. Null: one that most hosts have.",
+        pattern=CPU_MODEL_PATTERN,
+        description=f"{_CPU_MODELS} Null: auto.",
     )
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
         (), max_length=64, description="Public keys that may log in to the guest, by cloud-init."
@@ -192,6 +199,7 @@ class EditVm(OfVm):
         None, description="Whether it moves to another node before its host shuts down or reboots."
     )
     eject: bool = Field(False, description="Take the installation medium out.")
+    cpu_model: str | None = Field(None, pattern=CPU_MODEL_PATTERN, description=_CPU_MODELS)
 
 
 class DeleteVm(OfVm):

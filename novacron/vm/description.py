@@ -72,9 +72,10 @@ class Hardware(Stored):
     cpus: int = 1
     memory_bytes: int
     machine_type: str = ""
-    """QEMU's versioned one, such as pc-i440fx-7.2; fixed at the first start."""
+    """QEMU's versioned one, such as pc-i440fx-7.2. Changes only when the guest boots on a QEMU that
+    lacks it."""
     cpu_model: str = ""
-    """QEMU's name of the model, fixed at the first start."""
+    """As QEMU's ``-cpu`` takes it: a model and its flags."""
     firmware: Literal["bios", "uefi"] = "bios"
     kernel: str | None = None
     """Ids of images of the kind ``boot``."""

@@ -19,6 +19,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import allowances, bridge, command_line, error_log, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Surroundings
+from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Installed, Qemu, firmware
 from novacron.vm.qemu.launcher import Launch, Launcher
@@ -58,10 +59,20 @@ class Hypervisor:
         self.accelerator: Accelerator | None = None
         """Known once :meth:`facts` was asked."""
         self._probing = trio.Lock()
+        self.last_qemu: Qemu | None = None
+        """As :meth:`facts` last found it."""
+        self.qemu_missing = False
+        """Whether :meth:`facts` last found none that can be used."""
+        self.cpu = CpuProbe(self._launcher)
 
     async def facts(self) -> Facts:
         """Raises VmUnavailableError: there is no QEMU that can be used."""
-        qemu = await self._installed.get()
+        try:
+            qemu = await self._installed.get()
+        except VmUnavailableError:
+            self.last_qemu, self.qemu_missing = None, True
+            raise
+        self.last_qemu, self.qemu_missing = qemu, False
         async with self._probing:
             if self.accelerator is None:
                 self.accelerator = await probe(self._settings.accelerator, self._launcher)
@@ -70,6 +81,16 @@ class Hypervisor:
     async def qemu(self) -> Qemu:
         """The installed QEMU, without asking the launcher. Raises as :meth:`facts`."""
         return await self._installed.get()
+
+    async def probe_host(self) -> Facts:
+        """:meth:`facts`, once :attr:`cpu` knows what KVM offers. No start of a VM waits for that."""
+        facts = await self.facts()
+        await self.cpu.probe_host(facts.qemu, facts.accelerator.name)
+        return facts
+
+    async def cpu_models(self) -> Sequence[str]:
+        """The names of QEMU's CPU models. Raises as :meth:`facts`."""
+        return await self._installed.cpu_models()
 
     @property
     def accelerator_name(self) -> str:

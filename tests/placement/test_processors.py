@@ -2,7 +2,16 @@
 
 import pytest
 
-from novacron.placement.processors import BASE, LEVELS, features, highest_model
+from novacron.orchestration.requests import CreateVm
+from novacron.placement.processors import (
+    BASE,
+    LEVELS,
+    MITIGATIONS,
+    expand_model,
+    features,
+    highest_model,
+    level_of,
+)
 
 V4, V3 = map(set, LEVELS)
 
@@ -20,3 +29,36 @@ def test_one_old_host_decides_for_all(old):
 
 def test_a_model_is_one_that_qemu_takes():
     assert highest_model([V3]) == "Westmere,+avx,+avx2,+bmi1,+bmi2,+f16c,+fma,+abm,+movbe,+xsave"
+
+
+def test_mitigation_flags_are_those_that_all_hosts_have():
+    newer = V3 | {"pcid", "spec-ctrl", "ssbd", "md-clear"}
+    older = {"pcid", "spec-ctrl", "stibp"}
+    assert features(highest_model([newer])) == newer
+    assert highest_model([newer, older]) == "Westmere,+pcid,+spec-ctrl"
+
+
+def test_the_longest_model_fits_a_request_to_a_node_of_any_release():
+    model = highest_model([V4 | set(MITIGATIONS)])
+    assert len(model) <= 200
+    assert CreateVm(name="web", cpu_model=model).cpu_model == model
+
+
+@pytest.mark.parametrize(
+    ("typed", "level", "flags"),
+    [
+        ("x86-64-v2", "x86-64-v2", {"ssbd"}),
+        ("x86-64-v2-AES", "x86-64-v2", {"ssbd"}),
+        ("X86_64_V3", "x86-64-v3", V3 | {"ssbd"}),
+        ("x86-64-v4,+pcid", "x86-64-v4", V4 | {"ssbd", "pcid"}),
+        ("Auto", "x86-64-v3", V3 | {"ssbd"}),
+        ("auto,ssbd=off", "x86-64-v3", V3),
+    ],
+)
+def test_levels_are_written_out(typed, level, flags):
+    model = expand_model(typed, [V3 | {"ssbd"}])
+    assert (model.split(",")[0], level_of(model), features(model)) == (BASE, level, flags)
+
+
+def test_a_model_of_qemu_stays_as_it_is():
+    assert expand_model("Haswell,-hle", [V4 | {"ssbd"}]) == "Haswell,-hle"

@@ -37,7 +37,7 @@ class Vms(Group):
     async def edit(self, caller: Caller, request: requests.EditVm) -> JsonObject:
         """Change a machine. Only what is given changes; `restart_needed` says whether some of it waits
         for the next start."""
-        return await self._orchestration.machines.edit(request)
+        return await self._orchestration.scheduler.edit(request)
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     async def delete(self, caller: Caller, request: requests.DeleteVm) -> JsonObject:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -138,6 +139,7 @@ def register(actions: Subparsers) -> None:
         [
             ("novacron vm edit web --memory 4G --cpus 4", "make it larger"),
             ("novacron vm edit web --publish 8080:80,8443:443", "all ports it is to have"),
+            ("novacron vm edit web --cpu-model x86-64-v3", "a CPU with AVX2"),
             ("novacron vm edit box --eject", "after an installation"),
         ],
     )
@@ -165,6 +167,13 @@ def register(actions: Subparsers) -> None:
 def _add_shape(parser: argparse._ActionsContainer) -> None:
     parser.add_argument(
         "--cpus", type=_cpus, metavar="N", help="virtual processors (default of a new one: 1)"
+    )
+    parser.add_argument(
+        "--cpu-model",
+        type=_cpu_model,
+        metavar="MODEL",
+        help="auto (the best that all nodes have; default of a new one), x86-64-v2, x86-64-v3, "
+        "x86-64-v4, host or another model of QEMU; flags may follow: Haswell,+pcid",
     )
     parser.add_argument(
         "--memory",
@@ -264,6 +273,16 @@ def _cpus(text: str) -> int:
     return int(text)
 
 
+def _cpu_model(text: str) -> str:
+    model = ",".join(part.strip() for part in text.split(","))
+    if not re.fullmatch(r"[A-Za-z0-9._,+=-]{1,200}", model):
+        raise argparse.ArgumentTypeError(
+            f"{text!r}: write one CPU model and its flags, separated by commas, in at most 200 "
+            "characters: x86-64-v3, or Haswell,+pcid"
+        )
+    return model
+
+
 def _disk_or_none(text: str) -> int:
     return 0 if text.strip().lower() in ("none", "0") else sizes.disk(text)
 
@@ -311,6 +330,7 @@ def _common(args: argparse.Namespace) -> dict[str, Any]:
     """The request fields that ``create`` and ``edit`` share."""
     return {
         "cpus": args.cpus,
+        "cpu_model": args.cpu_model,
         "memory_bytes": args.memory,
         "append": args.append,
         "display": args.display,

@@ -85,6 +85,14 @@ class OwnHost:
             cpu_model=self._processor.model,
             cpu_features=self._processor.features,
             accelerator=parts.hypervisor.accelerator_name,
+            # Hundreds of details of nested virtualization would only swell every report.
+            kvm_features=sorted(
+                name for name in parts.hypervisor.cpu.host_features if not name.startswith("vmx-")
+            ),
+            machine_types=parts.hypervisor.last_qemu.machine_types
+            if parts.hypervisor.last_qemu
+            else (),
+            has_qemu=not parts.hypervisor.qemu_missing,
             network_bps=self._network_bps,
             labels=self._labels,
             mode=self._mode(),

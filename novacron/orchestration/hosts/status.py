@@ -64,6 +64,12 @@ class HostStatus(Record):
     images: Sequence[HeldImage] = ()
     sees: Mapping[str, float | None] = {}
     """Ids of the nodes that it has a session with, and the seconds there and back; None: not measured."""
+    kvm_features: Sequence[str] = ()
+    """The CPU features that KVM can give a guest, as QEMU names them; empty: not known."""
+    machine_types: Sequence[str] = ()
+    """Those of its QEMU; empty: not known."""
+    has_qemu: bool = True
+    """False: it runs no VMs, and does not limit their hardware."""
 
     def to_wire(self) -> JsonObject:
         return self._asdict() | {

@@ -108,7 +108,7 @@ class Clones:
             await self._layers.tidy(original.id, running=running)
         if arguments["start"]:
             running.progress("starting it")
-            clone = clone.model_copy(update={"wanted": "running"})
+            clone = await self._power.make_bootable(clone.model_copy(update={"wanted": "running"}))
             await self._power.start(clone)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
         await running.commit(self._inventory.putting(clone), result={"vm": shown})

@@ -18,6 +18,7 @@ from novacron.vm.description import Machine
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.machine_types import bootable_machine_type
 
 log = logging.getLogger("novacron.vm")
 
@@ -114,7 +115,31 @@ class Power:
         check_here(machine)
         self._admission.check_room(machine, self.running())
         await check_ports(machine, self.running())
+        if not incoming:
+            machine = await self.make_bootable(machine)
         return await self._start(machine, incoming=incoming, paused=paused)
+
+    async def make_bootable(self, machine: Machine) -> Machine:
+        """*machine* with a machine type that this host's QEMU has, which is saved. Only for a guest that
+        is about to boot: saved memory fits no other type."""
+        qemu = (await self._hypervisor.facts()).qemu
+        machine_type = bootable_machine_type(qemu, machine.machine_type)
+        if machine_type == machine.machine_type:
+            return machine
+        log.warning(
+            "QEMU %s lacks the machine type %s; the VM has %s from now on",
+            qemu.text,
+            machine.machine_type,
+            machine_type,
+            extra={"vm": machine.name},
+        )
+        change = {"machine_type": machine_type}
+        saved = self._inventory.machines.get(machine.id)
+        if saved is machine:
+            return await self._inventory.keep(machine.model_copy(update=change))
+        if saved is not None:
+            await self._inventory.keep(saved.model_copy(update=change))
+        return machine.model_copy(update=change)
 
     async def open_disks(self, machine: Machine, *, incoming: bool = False) -> Guest:
         """Start a QEMU for the disks of *machine* alone: its guest does not run, and takes neither memory
@@ -125,8 +150,13 @@ class Power:
         if machine.id in self.guests:
             raise VmConflictError(f"{machine.name} runs already")
         check_here(machine)
+        qemu = (await self._hypervisor.facts()).qemu
         self._only_disks.add(machine.id)
-        machine = machine.model_copy(update={"nics": ()})
+        # No guest sees this hardware, and this QEMU may lack the VM's own.
+        machine_type = bootable_machine_type(qemu, machine.machine_type)
+        machine = machine.model_copy(
+            update={"nics": (), "machine_type": machine_type, "cpu_model": ""}
+        )
         return await self._start(machine, incoming=incoming, paused=True)
 
     async def _start(

@@ -15,6 +15,7 @@ from novacron.orchestration.machines.admission import Admission, check_ports
 from novacron.orchestration.machines.archives import Archives
 from novacron.orchestration.machines.blueprint import describe
 from novacron.orchestration.machines.clones import Clones
+from novacron.orchestration.machines.cpu_model import checked_cpu_model
 from novacron.orchestration.machines.disks import Disks
 from novacron.orchestration.machines.inventory import Inventory
 from novacron.orchestration.machines.power import Power, check_here
@@ -168,11 +169,17 @@ class Machines:
 
     # --- Making and unmaking ---------------------------------------------------------------------
 
-    async def create(self, wanted: CreateVm, caller: str) -> Task:
-        """Raises VmError: it cannot be made, and nothing was."""
+    async def create(self, wanted: CreateVm, caller: str, machine_type: str = "") -> Task:
+        """Without a *machine_type* it gets this QEMU's newest.
+
+        Raises VmError: it cannot be made, and nothing was.
+        """
         self.check_new(wanted.name)
         facts = await self._hypervisor.facts()
-        machine = describe(wanted, self._inventory, facts.qemu.machine_type)
+        if wanted.cpu_model is not None:
+            model = await checked_cpu_model(self._hypervisor, wanted.cpu_model)
+            wanted = wanted.model_copy(update={"cpu_model": model})
+        machine = describe(wanted, self._inventory, machine_type or facts.qemu.machine_type)
         self._check_apart(machine)
         check_survives(machine, self._inventory.images, self._pools.all())
         self._admission.check_size(machine)
@@ -208,6 +215,10 @@ class Machines:
 
     async def edit(self, wanted: EditVm) -> JsonObject:
         """Change the description. What a running machine takes only at its next start is said."""
+        if wanted.cpu_model is not None:
+            # First: the VM may change while QEMU is asked.
+            model = await checked_cpu_model(self._hypervisor, wanted.cpu_model)
+            wanted = wanted.model_copy(update={"cpu_model": model})
         machine = self._inventory.machine(wanted.vm)
         self._check_idle(machine)
         given = wanted.model_dump(exclude={"vm", "eject", "publish", "after"}, exclude_none=True)

@@ -19,6 +19,7 @@ from novacron.vm.description import Hardware, Machine, Snapshot, new_id
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, saved_memory
+from novacron.vm.qemu.machine_types import check_machine_type
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pools
@@ -139,6 +140,14 @@ class Snapshots:
         machine = self._inventory.machine(wanted.vm)
         snapshot = self.find(machine, wanted.snapshot)
         restored = as_it_was(machine, snapshot)
+        if snapshot.memory is not None:
+            check_machine_type(
+                (await self._hypervisor.facts()).qemu,
+                restored,
+                f"cannot restore the memory of {machine.name} at {snapshot.name}",
+                "migrate the VM to a node whose QEMU has that type, or boot a copy of the snapshot's "
+                f"disks: novacron vm clone {machine.name} NEW --snapshot {snapshot.name} --start",
+            )
         if snapshot.memory is not None and machine.id not in self._power.guests:
             self._admission.check_room(restored, self._power.running())
             await check_ports(restored, self._power.running())
@@ -180,6 +189,7 @@ class Snapshots:
             await saved_memory.load(guest, memory, failure)
         elif restored.wanted == "running":
             running.progress("starting it")
+            restored = await self._power.make_bootable(restored)
             await self._power.start(restored)
         await self._layers.merge_later(restored, needed(machine) - needed(restored))
         result = {"id": machine.id, "name": machine.name, "snapshot": snapshot.name}

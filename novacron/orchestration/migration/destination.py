@@ -31,7 +31,7 @@ from novacron.vm.description import Machine, Move
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
-from novacron.vm.qemu.features import check_features, missing_features
+from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import Pools
@@ -241,7 +241,7 @@ class MigrationDestination:
             await arrival.files.place(machine, move.shared)
             if offer.running:
                 guest = await self._power.start(machine, incoming=True)
-                check_features(machine.name, await missing_features(guest) - offer.lacking)
+                offer.check_cpu(await cpu_of(guest, machine.cpu_model))
             else:
                 guest = await self._power.open_disks(machine, incoming=True)
             nodes = {

@@ -10,6 +10,7 @@ from novacron.component import JsonObject
 from novacron.record import Record
 from novacron.vm.description import Hardware, Image, Machine
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.qemu.features import GuestCpu, check_cpu, check_features, cpu_from_wire
 from novacron.vm.storage.volumes import directory_of
 
 
@@ -44,7 +45,7 @@ class Offer(Record):
     memory_bytes: int
     """The memory that its QEMU has."""
     lacking: set[tuple[str, int, int]]
-    """See :func:`novacron.vm.qemu.features.missing_features`."""
+    """See :attr:`GuestCpu.filtered`."""
     running: bool
     shared: Sequence[str]
     """Pools of its node that others mount as well."""
@@ -52,6 +53,15 @@ class Offer(Record):
     """The files of its snapshots, each after its backing file."""
     above: Mapping[str, str] = MappingProxyType({})
     """Id of a disk to the one of *files* that it stands on."""
+    cpu: GuestCpu | None = None
+    """The CPU of the running guest. None: it is stopped, or its node is of an earlier release."""
+
+    def check_cpu(self, here: GuestCpu) -> None:
+        """Raises VmUnavailableError: the running guest cannot continue on the CPU *here*."""
+        if self.cpu is not None:
+            check_cpu(self.machine.name, self.cpu, here)
+        else:
+            check_features(self.machine.name, here.filtered - self.lacking)
 
     @property
     def runs_there(self) -> bool:
@@ -66,6 +76,7 @@ class Offer(Record):
             "lacking": [list(one) for one in sorted(self.lacking)],
             "files": [file._asdict() for file in self.files],
             "above": dict(self.above),
+            "cpu": self.cpu.to_wire() if self.cpu else None,
         }
 
 
@@ -89,6 +100,7 @@ def read_offer(body: JsonObject) -> Offer:
             [str(name) for name in body["shared"]],
             files,
             {str(id): str(file) for id, file in body.get("above", {}).items()},
+            cpu_from_wire(body["cpu"]) if body.get("cpu") else None,
         )
     except (KeyError, TypeError, ValueError) as exc:
         raise VmUnavailableError(

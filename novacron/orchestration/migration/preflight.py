@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -19,14 +20,17 @@ from novacron.orchestration.peers import told
 from novacron.record import Record
 from novacron.text import readable
 from novacron.vm.description import Machine
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.command_line import CPU_MODEL
-from novacron.vm.qemu.features import check_features, features_lacking_here
+from novacron.vm.qemu.cpu_probe import CpuProbeError
+from novacron.vm.qemu.machine_types import bootable_machine_type, check_machine_type
 from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import directory_of
+
+log = logging.getLogger("novacron.vm")
 
 
 class Check(Record):
@@ -100,10 +104,32 @@ class Preflight:
                 f"{facts.accelerator.why}",
                 remedy="move it with --offline",
             )
-        lacking = await features_lacking_here(machine, facts.qemu, accelerator)
-        if offer.running and lacking is not None:
-            check_features(machine.name, lacking - offer.lacking)
-        return f"{model} on {accelerator}, QEMU {facts.qemu.text}"
+        qemu = facts.qemu
+        if offer.running:
+            what = f"{machine.name} cannot migrate here live"
+            check_machine_type(qemu, machine, what, "migrate it with --offline")
+        machine_type = bootable_machine_type(qemu, machine.machine_type)
+        text = f"{model} on {accelerator}, QEMU {qemu.text}"
+        if machine_type != machine.machine_type:
+            text += f"; the machine type changes from {machine.machine_type} to {machine_type}"
+        try:
+            cpu = await self._hypervisor.cpu.probe(qemu, accelerator, machine_type, model)
+        except CpuProbeError as exc:
+            # The QEMU that receives the guest is checked as well, before any memory is sent.
+            log.warning("%s", exc, extra={"vm": machine.name})
+            return f"{text}; not checked in advance: {exc}"
+        except VmInvalidError as exc:
+            raise VmUnavailableError(
+                f"QEMU {qemu.text} here refuses the CPU model {model}",
+                why=exc.why,
+                remedy=f"run `novacron vm edit {machine.name} --cpu-model auto`, then migrate it "
+                "with --offline",
+            ) from exc
+        if offer.running:
+            offer.check_cpu(cpu)
+            if offer.cpu is None:
+                text += "; vendors not compared: the source node is of an earlier release"
+        return text
 
     async def _memory(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
         self._admission.check_size(machine)

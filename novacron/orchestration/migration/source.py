@@ -39,7 +39,7 @@ from novacron.vm.live import live_layers, migration, mirroring
 from novacron.vm.live.migration import Rounds, Terms
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu import command_line
-from novacron.vm.qemu.features import missing_features
+from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import image_index
 from novacron.vm.storage.images import image_file, index_file
@@ -157,6 +157,7 @@ class MigrationSource:
             described = machine.with_hardware(await self._hypervisor.hardware(machine))
         images = [image for image in self._inventory.images.values() if image.id in needed]
         files, above = await read_kept(self._pools, machine, images)
+        cpu = await cpu_of(guest, described.cpu_model) if guest is not None else None
         return Offer(
             move=move,
             machine=described,
@@ -166,7 +167,8 @@ class MigrationSource:
             stands_on=await trio.to_thread.run_sync(self._stands_on, machine),
             accelerator=accelerator if running else "",
             memory_bytes=command_line.memory_bytes(described, accelerator, facts.qemu.version),
-            lacking=await missing_features(guest) if guest is not None else set(),
+            lacking=set(cpu.filtered if cpu else ()),
+            cpu=cpu,
             running=running,
             shared=[pool.name for pool in self._pools.all() if pool.shared],
             files=files,

@@ -13,8 +13,9 @@ import trio
 from novacron.component import JsonObject
 from novacron.orchestration.hosts.neighbours import Neighbour
 from novacron.orchestration.hosts.status import HostStatus
+from novacron.orchestration.scheduler.common_hardware import possible_features
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
-from novacron.placement.processors import LEVELS, features, highest_model
+from novacron.placement.processors import features
 from novacron.vm.description import Machine
 
 if TYPE_CHECKING:
@@ -58,8 +59,7 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
         used_cpus=status.cpus_committed,
         used_memory=status.memory_committed_bytes,
         barred=barred,
-        # An emulated processor has what QEMU can do, whatever the host's.
-        features=frozenset(status.cpu_features if status.accelerator == "kvm" else LEVELS[0]),
+        features=possible_features(status),
         labels=status.labels,
         data=frozenset(
             {image.sha256 for image in status.images}
@@ -69,15 +69,6 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
         machines={vm["name"]: frozenset(vm.get("away_from", ())) for vm in machines},
         links={id: seconds for id, seconds in status.sees.items() if seconds is not None},
         link_bps=speed,
-    )
-
-
-def common_model(hosts: Iterable[HostStatus | None]) -> str:
-    """The processor model with which a new machine can move to any of *hosts*; None: one of which
-    nothing is known."""
-    # What an emulated processor has depends on the release of QEMU.
-    return highest_model(
-        frozenset(host.cpu_features if host and host.accelerator == "kvm" else ()) for host in hosts
     )
 
 

@@ -20,15 +20,15 @@ from novacron.orchestration.machines.lifetimes import Life
 from novacron.orchestration.machines.service import Machines
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.requests import CreateVm, OfVm
+from novacron.orchestration.requests import LONGEST_CPU_MODEL, CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.candidates import (
-    common_model,
     fleet,
     host_of,
     host_of_neighbour,
     need_of,
     shown,
 )
+from novacron.orchestration.scheduler.common_hardware import common_model, common_type
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.tasks.queue import Running, Task
 from novacron.orchestration.tasks.record import check_done
@@ -37,9 +37,12 @@ from novacron.placement.processors import features
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
+    VmInvalidError,
     VmNotFoundError,
+    VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.qemu.cpu_models import invalid_model, spell_model
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision
@@ -64,6 +67,7 @@ class Scheduler:
     ) -> None:
         self._machines: Machines = parts.machines
         self._inventory = parts.inventory
+        self._hypervisor = parts.hypervisor
         self._learner = parts.learner
         self._power = parts.power
         self._tasks = parts.tasks
@@ -86,14 +90,10 @@ class Scheduler:
 
         Raises NovaCronError: no node can take it, and nothing was made.
         """
-        if here:
-            if wanted.cpu_model is None and self._peers.all():
-                others = [one.host for one in await self._neighbours.look()]
-                model = common_model([await self._own.status(), *others])
-                wanted = wanted.model_copy(update={"cpu_model": model})
-            return await self._create_here(wanted, caller)
-        if not self._peers.all():
-            return await self._create_here(self._named(wanted, ()), caller)
+        if here or not self._peers.all():
+            wanted = wanted if here else self._named(wanted, ())
+            model = await self._cpu_model(wanted.cpu_model, await self._neighbours.look())
+            return await self._create_here(wanted.model_copy(update={"cpu_model": model}), caller)
         wanted, decision = await self._decide(wanted)
         self._log(wanted.name, decision)
         refusal: NovaCronError | None = None
@@ -118,6 +118,7 @@ class Scheduler:
     async def _decide(self, wanted: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
         """The request as every node understands it, and who can take it."""
         neighbours = await self._neighbours.look()
+        model = await self._cpu_model(wanted.cpu_model, neighbours)
         own = await self._own.status()
         wanted = self._named(wanted, neighbours)
         images = self.fetcher.needed(wanted)
@@ -126,9 +127,7 @@ class Scheduler:
             *map(host_of_neighbour, neighbours),
         ]
         changes: JsonObject = {field: image.sha256 for field, image in images.items()}
-        if wanted.cpu_model is None:
-            changes["cpu_model"] = common_model([own, *(one.host for one in neighbours)])
-        wanted = wanted.model_copy(update=changes)
+        wanted = wanted.model_copy(update=changes | {"cpu_model": model})
         need = Need(
             wanted.name,
             {
@@ -140,7 +139,7 @@ class Scheduler:
             },
             Demands(
                 on=self._neighbours.own.id if here else self._bound(wanted, neighbours),
-                features=features(wanted.cpu_model or ""),
+                features=features(model),
                 labels=frozenset(wanted.where.items()),
             ),
             near=frozenset(wanted.near),
@@ -157,6 +156,24 @@ class Scheduler:
             lives = await self._learner.foresee(decided, listed, [life])
             need = need._replace(life=lives.get(wanted.name))
         return wanted, decided.decide(need)
+
+    async def _cpu_model(self, wanted: str | None, neighbours: Sequence[Neighbour]) -> str:
+        """The CPU model as nodes of every release take it. The node that gets the VM checks it.
+
+        Raises VmInvalidError: it is too long.
+        """
+        with contextlib.suppress(VmUnavailableError):
+            await self._hypervisor.probe_host()
+        model = common_model([await self._own.status(), *(one.host for one in neighbours)], wanted)
+        if len(model) > LONGEST_CPU_MODEL:
+            raise invalid_model(
+                str(wanted), f"written out it has more than {LONGEST_CPU_MODEL} characters: {model}"
+            )
+        if wanted is not None:
+            # The QEMU of another node may know a model that this one does not.
+            with contextlib.suppress(VmInvalidError, VmUnavailableError):
+                return spell_model(model, await self._hypervisor.cpu_models())
+        return model
 
     def _named(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
         """The request with the names of other machines as these spell them.
@@ -232,7 +249,7 @@ class Scheduler:
     async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
         missing = await self.fetcher.missing(wanted)
         if not missing:
-            task = await self._machines.create(wanted, caller)
+            task = await self._machines.create(wanted, caller, await self._machine_type())
             return {"task": self._tasks.view(task.id)}
         self._machines.check_new(wanted.name)
         # Its name may be another one here.
@@ -247,6 +264,10 @@ class Scheduler:
         task = await self._tasks.submit("vm.fetch", wanted.name, arguments, caller=caller)
         return {"task": self._tasks.view(task.id)}
 
+    async def _machine_type(self) -> str:
+        qemu = (await self._hypervisor.facts()).qemu
+        return common_type(qemu, (one.host for one in self._neighbours.known()))
+
     async def _fetch(self, running: Running) -> None:
         """Get the images, then make the machine."""
         arguments = running.task.arguments
@@ -255,7 +276,7 @@ class Scheduler:
             await self.fetcher.fetch(source, running.task.caller, running.progress)
         running.progress("making the machine")
         wanted = CreateVm.model_validate(arguments["wanted"])
-        task = await self._machines.create(wanted, running.task.caller)
+        task = await self._machines.create(wanted, running.task.caller, await self._machine_type())
         done = await self._seen_through(task)
         await running.commit(result=done.result)
 
@@ -271,6 +292,13 @@ class Scheduler:
         return done
 
     # --- One that is there -----------------------------------------------------------------------
+
+    async def edit(self, wanted: EditVm) -> JsonObject:
+        """Change a VM of this node. What ``auto`` and the levels of x86-64 mean depends on all nodes."""
+        if wanted.cpu_model is not None:
+            model = await self._cpu_model(wanted.cpu_model, await self._neighbours.look())
+            wanted = wanted.model_copy(update={"cpu_model": model})
+        return await self._machines.edit(wanted)
 
     async def plan(self, wanted: OfVm) -> JsonObject:
         """Where a machine of this node would run best, this one included."""

@@ -1,96 +1,104 @@
-"""Compares the processor features that a guest expects with those of this host."""
+"""The CPU that a guest sees, read from QEMU, and whether another host can give it the same."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-import trio
-
-from novacron.vm.description import Hardware
+from novacron.component import JsonObject
+from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.qemu.installation import Qemu
 
-DEADLINE = 20.0
-FIRST_PROCESSOR = "/machine/unattached/device[0]"
-"""As every QEMU calls it that has a plain PC."""
+NAMED_AT_MOST = 12
+"""Features in one message."""
 
 Feature = tuple[str, int, int]
 """Register, leaf and bit of CPUID."""
 
 
-async def missing_features(guest: Guest) -> set[Feature]:
-    """The features of the guest's processor model that this host lacks."""
-    processors = await guest.execute("query-cpus-fast")
-    return _read(await guest.execute("qom-get", _asked(processors[0]["qom-path"])))
+class GuestCpu(Record):
+    """A CPU model as one QEMU on one host presents it."""
+
+    vendor: str
+    """Under KVM that of the host, whatever the model."""
+    features: frozenset[str]
+    """Those that the guest has, by QEMU's names."""
+    unavailable: frozenset[str] = frozenset()
+    """Those of the model that the host lacks; QEMU leaves them out with a warning."""
+    filtered: frozenset[Feature] = frozenset()
+    """The same as bits of CPUID, which is all that nodes of earlier releases compare."""
+
+    def to_wire(self) -> JsonObject:
+        return {"vendor": self.vendor, "features": sorted(self.features)}
 
 
-async def features_lacking_here(
-    hardware: Hardware, qemu: Qemu, accelerator: str
-) -> set[Feature] | None:
-    """The same of a guest that is not here, asked of a QEMU that lives for a moment. None: it does not
-    tell.
-
-    Raises VmUnavailableError: this QEMU does not know the machine's type or its processor model.
-    """
-    asked = (
-        {"execute": "qmp_capabilities"},
-        {"execute": "qom-get", "arguments": _asked(FIRST_PROCESSOR), "id": "features"},
-        {"execute": "quit"},
-    )
-    command = [qemu.path, "-S", "-nodefaults", "-no-user-config", "-display", "none", "-m", "16"]
-    command += ["-machine", hardware.machine_type or qemu.machine_type, "-accel", accelerator]
-    command += ["-cpu", hardware.cpu_model or CPU_MODEL, "-qmp", "stdio"]
-    done = None
-    with trio.move_on_after(DEADLINE):
-        done = await trio.run_process(
-            command,
-            # It ends by the last word, also where this node is gone by then.
-            stdin="\n".join(map(json.dumps, asked)).encode(),
-            capture_stdout=True,
-            capture_stderr=True,
-            check=False,
-        )
-    if done is None:
-        return None
-    complaint = done.stderr.decode(errors="replace").strip()
-    if "machine type" in complaint or "CPU model" in complaint:
-        raise VmUnavailableError(
-            f"QEMU {qemu.text} does not know this machine",
-            why=complaint.splitlines()[0][:300],
-            remedy="install the QEMU that the machine runs on now",
-        )
-    for line in done.stdout.splitlines():
-        said = json.loads(line)
-        if said.get("id") == "features" and "return" in said:
-            return _read(said["return"])
-    return None
+def cpu_from_wire(told: Mapping[str, Any]) -> GuestCpu:
+    """Raises KeyError, TypeError: it is not what :meth:`GuestCpu.to_wire` makes."""
+    return GuestCpu(str(told["vendor"]), frozenset(map(str, told["features"])))
 
 
-def _asked(processor: str) -> dict[str, str]:
-    return {"path": processor, "property": "filtered-features"}
+def cpu_queries(model: str, path: str) -> list[tuple[str, JsonObject]]:
+    """The QMP commands whose results :func:`read_cpu` takes, for a QEMU that was started with *model* and
+    has a vCPU at *path*."""
+    # QEMU applies the flags of its -cpu to every CPU of that model, so the name alone is expanded. A static
+    # expansion names the features of MSRs too, and unlike CPUID does not depend on the number of vCPUs.
+    expansion = {"type": "static", "model": {"name": model.partition(",")[0] or CPU_MODEL}}
+    properties = ("vendor", "unavailable-features", "filtered-features")
+    return [
+        ("query-cpu-model-expansion", expansion),
+        *(("qom-get", {"path": path, "property": name}) for name in properties),
+    ]
 
 
-def _read(leaves: Iterable[Mapping[str, Any]]) -> set[Feature]:
-    return {
+def read_cpu(results: Sequence[Any]) -> GuestCpu:
+    expansion, vendor, unavailable, filtered = results
+    # An expansion lists what the model asks for, whether or not the host has it.
+    asked = frozenset(name for name, value in expansion["model"]["props"].items() if value is True)
+    return GuestCpu(vendor, asked.difference(unavailable), frozenset(unavailable), _bits(filtered))
+
+
+async def cpu_of(guest: Guest, model: str) -> GuestCpu:
+    """The CPU of a guest whose QEMU was started with *model*. Raises VmError."""
+    path = (await guest.execute("query-cpus-fast"))[0]["qom-path"]
+    return read_cpu([await guest.execute(*query) for query in cpu_queries(model, path)])
+
+
+def _bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
+    return frozenset(
         (leaf["cpuid-register"], leaf["cpuid-input-eax"], bit)
         for leaf in leaves
         for bit in range(32)
         if leaf["features"] >> bit & 1
-    }
+    )
 
 
-def check_features(name: str, lacking: set[Feature]) -> None:
-    """Raises VmUnavailableError: the guest may use what *lacking* names."""
-    if lacking:
-        named = ", ".join(
-            f"CPUID {leaf:#x} {register} bit {bit}" for register, leaf, bit in sorted(lacking)[:5]
-        )
+def check_cpu(name: str, source: GuestCpu, destination: GuestCpu) -> None:
+    """Raises VmUnavailableError: the guest of the VM *name*, which runs on the CPU *source*, cannot
+    continue on *destination*."""
+    if source.vendor != destination.vendor:
         raise VmUnavailableError(
-            f"the processors there lack what {name} may use",
-            why=named,
-            remedy="give it an older model with `novacron vm edit --cpu-model`, and restart it",
+            f"{name} cannot migrate live between CPUs of different vendors",
+            why=f"the guest runs on {source.vendor}, and the destination has {destination.vendor}",
+            remedy="migrate it with --offline",
+        )
+    _check_missing(name, sorted(source.features - destination.features))
+
+
+def check_features(name: str, lacking: Iterable[Feature]) -> None:
+    """Raises VmUnavailableError: the guest may use what *lacking* names."""
+    _check_missing(
+        name, [f"CPUID {leaf:#x} {register} bit {bit}" for register, leaf, bit in sorted(lacking)]
+    )
+
+
+def _check_missing(name: str, missing: Sequence[str]) -> None:
+    if missing:
+        more = len(missing) - NAMED_AT_MOST
+        raise VmUnavailableError(
+            f"the destination's CPU lacks features that {name} may use",
+            why=", ".join(missing[:NAMED_AT_MOST]) + (f" and {more} more" if more > 0 else ""),
+            remedy=f"migrate it with --offline, or run `novacron vm edit {name} --cpu-model auto` "
+            "and restart it",
         )

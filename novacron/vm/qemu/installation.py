@@ -10,6 +10,7 @@ import trio
 
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.qemu.cpu_models import read_model_names
 
 PROGRAM = "qemu-system-x86_64"
 PACKAGE = "qemu-system-x86"
@@ -31,6 +32,8 @@ class Qemu(Record):
     """The version as it says it."""
     machine_type: str
     """The newest versioned type of the plain PC."""
+    machine_types: tuple[str, ...] = ()
+    """All its versioned types of the plain PC."""
 
 
 class Installed:
@@ -41,6 +44,14 @@ class Installed:
         self._known: Qemu | None = None
         self._stamp: tuple[int, int] | None = None
         self._turn = trio.Lock()
+        self._cpu_models: dict[Qemu, tuple[str, ...]] = {}
+
+    async def cpu_models(self) -> tuple[str, ...]:
+        """The names of its CPU models. Raises as :meth:`get`."""
+        qemu = await self.get()
+        if qemu not in self._cpu_models:
+            self._cpu_models = {qemu: read_model_names(await _output(qemu.path, "-cpu", "help"))}
+        return self._cpu_models[qemu]
 
     async def get(self) -> Qemu:
         """Raises VmUnavailableError: there is none that can be used; says what to install."""
@@ -77,12 +88,12 @@ async def _ask(path: str) -> Qemu:
         raise _unusable(
             path, f"it is {found[0]}, and {OLDEST[0]}.{OLDEST[1]} is the oldest that will do"
         )
-    types = re.search(
-        r"^pc\s.*alias of (pc-i440fx-\S+?)\)", await _output(path, "-machine", "help"), re.M
-    )
-    if types is None:
+    listed = await _output(path, "-machine", "help")
+    newest = re.search(r"^pc\s.*alias of (pc-i440fx-\S+?)\)", listed, re.M)
+    if newest is None:
         raise _unusable(path, "it has no machine of the type pc")
-    return Qemu(path, version, found[0].removeprefix("version "), types[1])
+    types = tuple(re.findall(r"^pc-i440fx-\S+", listed, re.M))
+    return Qemu(path, version, found[0].removeprefix("version "), newest[1], types)
 
 
 async def _output(path: str, *arguments: str) -> str:

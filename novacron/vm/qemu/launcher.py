@@ -7,8 +7,10 @@ not answer, delays nobody else.
 from __future__ import annotations
 
 import array
+import contextlib
 import errno
 import os
+import signal
 import socket
 import uuid
 from collections.abc import Sequence
@@ -40,6 +42,8 @@ UNIT = "novacron-launcher.service"
 
 DEADLINE = 30.0
 """Seconds for one request; a program on a slow disk takes the longest."""
+KILL_SECONDS = 1.0
+"""How long a cancelled caller waits for the launcher to kill its program."""
 LINGER = 10
 """Seconds that a launcher of a node's own stays without clients and processes."""
 LONGEST_REQUEST = 131072
@@ -146,17 +150,25 @@ class Launcher:
             for path in paths:
                 await trio.to_thread.run_sync(partial(group.admit, path, write=write))
 
-    async def output(self, *argv: str) -> str:
-        """The output of a short program, run with QEMU's rights.
+    async def output(self, *argv: str, descriptors: tuple[int, ...] = ()) -> str:
+        """The output of a short program, run with QEMU's rights. It finds *descriptors* as 4, 5, …, and
+        is killed if the caller is cancelled.
 
         Raises VmUnavailableError: it cannot be run.
         """
         said = memfd_create("output")
         try:
             # The launcher forgets what is named so by itself.
-            launch = Launch(id=f"output-{uuid.uuid4()}", argv=argv, directory="/")
-            child = await self.start_with_output(launch, said)
-            await wait_ended(child.pid, child.started)
+            id = f"output-{uuid.uuid4()}"
+            child = await self.start_with_output(
+                Launch(id, argv, "/", descriptors=descriptors), said
+            )
+            try:
+                await wait_ended(child.pid, child.started)
+            except trio.Cancelled:
+                with trio.move_on_after(KILL_SECONDS, shield=True), contextlib.suppress(VmError):
+                    await self.kill(id, signal.SIGKILL)
+                raise
             return os.pread(said, LONGEST_ANSWER, 0).decode(errors="replace")
         finally:
             os.close(said)

@@ -5,9 +5,8 @@ import contextlib
 import pytest
 import trio
 
-from novacron.orchestration.migration import source
 from novacron.orchestration.requests import DrainNode, MigrateVm
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmConflictError
 from tests.orchestration.hosts import create, ended, until
 from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
 
@@ -48,22 +47,6 @@ async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
         here, name, other = (b, "a", a) if there else (a, "b", b)
         await until(lambda: nothing_is_left(other), "the end of what was prepared")
         await move(here, name)
-
-
-async def test_a_processor_that_lacks_what_the_guest_saw_is_named_before_anything_is_sent(
-    hosts, monkeypatch
-):
-    async def nothing(guest):
-        return set()
-
-    async with hosts[0].running() as a, hosts[1].running() as b:
-        # Emulation lacks some of what this one has. As if it ran on a host that has it all:
-        await create(a, "web", cpu_model="Skylake-Client")
-        monkeypatch.setattr(source, "missing_features", nothing)
-        with pytest.raises(VmUnavailableError, match=r"lack what web may use: CPUID 0x"):
-            await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
-        assert not b.tasks.list()
-        assert await runs(a)
 
 
 async def test_a_drain_that_is_cancelled_leaves_the_rest_where_they_run(hosts):

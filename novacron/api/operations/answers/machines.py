@@ -159,8 +159,11 @@ class Vm(VmSummary):
     nics: list[NicView]
     snapshots: list[SnapshotView]
     firmware: Literal["bios", "uefi"]
-    machine_type: str = Field("", description="QEMU's, with its version; fixed at the first start.")
-    cpu_model: str = Field("", description="QEMU's name of it.")
+    machine_type: str = Field(
+        "",
+        description="QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it.",
+    )
+    cpu_model: str = Field("", description="QEMU's CPU model, with its flags.")
     kernel: str | None = Field(description="Id of the image that is started directly.")
     initrd: str | None = Field(description="Id of the image with its initial file system.")
     append: str = Field(description="The kernel's command line.")

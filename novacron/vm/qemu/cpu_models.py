@@ -1,0 +1,50 @@
+"""The text of a CPU model as an operator types it, and as QEMU's ``-cpu`` takes it. Pure."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Collection
+
+from novacron.vm.errors import VmInvalidError
+
+_OPTION = re.compile(r"[+-]?[a-z0-9][a-z0-9._-]*|[a-z0-9][a-z0-9._-]*=[a-z0-9._+-]+", re.I | re.A)
+
+
+def read_model_names(cpu_help: str) -> tuple[str, ...]:
+    """The models in the output of ``-cpu help``. QEMU before 9.1 writes ``x86`` before each."""
+    models = cpu_help.partition("Recognized CPUID flags")[0]
+    return tuple(re.findall(r"^(?:x86 +| +)(\S+)", models, re.M))
+
+
+def spell_model(text: str, known: Collection[str]) -> str:
+    """*text* in the letter case of QEMU, which has the models *known*.
+
+    Raises VmInvalidError: QEMU has no such model, or what follows it is no list of CPU flags.
+    """
+    name, *options = text.split(",")
+    spellings = {one.lower(): one for one in known}
+    if name.lower() not in spellings:
+        close = [spellings[one] for one in difflib.get_close_matches(name.lower(), spellings)]
+        raise invalid_model(
+            text,
+            f"QEMU has no CPU model {name!r}" + (f"; similar: {', '.join(close)}" if close else ""),
+        )
+    parts = [spellings[name.lower()]]
+    # QEMU takes a comma at the end.
+    for option in filter(None, options):
+        if not _OPTION.fullmatch(option):
+            raise invalid_model(text, f"{option!r} is not +FLAG, -FLAG or PROPERTY=VALUE")
+        key, equals, value = option.partition("=")
+        value = value.lower() if value.lower() in ("on", "off") else value
+        parts.append(key.lower() + equals + value)
+    return ",".join(parts)
+
+
+def invalid_model(text: str, why: str) -> VmInvalidError:
+    return VmInvalidError(
+        f"cannot use the CPU model {text}",
+        why=why,
+        remedy="choose auto, x86-64-v2, x86-64-v3, x86-64-v4, or a model and flags that "
+        "`qemu-system-x86_64 -cpu help` lists, as in Haswell,+pcid",
+    )

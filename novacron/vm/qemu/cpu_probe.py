@@ -1,0 +1,147 @@
+"""Asks a QEMU that lives for a moment which CPU it would give a guest.
+
+The launcher starts that QEMU, because the node's own unit has no ``/dev/kvm``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import socket
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.qemu.command_line import CPU_MODEL, SANDBOX
+from novacron.vm.qemu.cpu_models import invalid_model
+from novacron.vm.qemu.features import GuestCpu, cpu_queries, read_cpu
+from novacron.vm.qemu.installation import Qemu
+from novacron.vm.qemu.launcher import Launcher
+
+log = logging.getLogger("novacron.vm")
+
+DEADLINE_SECONDS = 20.0
+FIRST_VCPU = "/machine/unattached/device[0]"
+"""As every QEMU calls it that has a plain PC."""
+MONITOR_DESCRIPTOR = 4
+
+
+class CpuProbeError(VmUnavailableError):
+    """The probe says nothing about the CPU. Callers continue without it, and say so."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__("cannot probe the CPU with QEMU", why=why)
+
+
+class _QemuRefusedError(CpuProbeError):
+    """QEMU ended before its monitor answered."""
+
+
+class CpuProbe:
+    """Attributes:
+    host_features: What KVM can give a guest here, by QEMU's names; empty: not known, or no KVM.
+    problem: Why KVM could not be asked; empty: it could, or was not yet.
+    """
+
+    def __init__(self, launcher: Launcher) -> None:
+        self._launcher = launcher
+        self._asked: Qemu | None = None
+        self._turn = trio.Lock()
+        self.host_features: frozenset[str] = frozenset()
+        self.problem = ""
+
+    async def probe_host(self, qemu: Qemu, accelerator: str) -> None:
+        """Learn :attr:`host_features`, once for each QEMU. After a failure the next call tries again."""
+        if accelerator != "kvm":
+            return
+        async with self._turn:
+            if self._asked == qemu:
+                return
+            try:
+                cpu = await self._run(qemu, accelerator, qemu.machine_type, "host")
+            except CpuProbeError as exc:
+                if not self.problem:
+                    log.warning("%s; new VMs get a CPU model without mitigation flags", exc)
+                self.host_features, self.problem = frozenset(), str(exc)
+            else:
+                self.host_features, self.problem, self._asked = cpu.features, "", qemu
+
+    async def probe(self, qemu: Qemu, accelerator: str, machine_type: str, model: str) -> GuestCpu:
+        """The CPU that a guest with *model* would have here.
+
+        Raises:
+          VmInvalidError: QEMU refuses the model.
+          CpuProbeError: QEMU does not tell.
+        """
+        try:
+            return await self._run(qemu, accelerator, machine_type, model)
+        except _QemuRefusedError as exc:
+            if model == CPU_MODEL:
+                raise
+            # QEMU's sentences change with its versions. The model is at fault if a plain one starts.
+            await self._run(qemu, accelerator, machine_type, CPU_MODEL)
+            raise invalid_model(model, exc.why) from None
+
+    async def _run(self, qemu: Qemu, accelerator: str, machine_type: str, model: str) -> GuestCpu:
+        argv = [qemu.path, "-S", "-nodefaults", "-no-user-config", "-display", "none", "-m", "16"]
+        argv += ["-sandbox", SANDBOX, "-machine", machine_type, "-accel", accelerator]
+        argv += ["-cpu", model, "-chardev", f"socket,id=qmp,fd={MONITOR_DESCRIPTOR}"]
+        argv += ["-mon", "chardev=qmp,mode=control"]
+        queries = cpu_queries(model, FIRST_VCPU)
+        try:
+            with trio.fail_after(DEADLINE_SECONDS):
+                output, replies = await self._converse(argv, queries)
+        except trio.TooSlowError:
+            raise CpuProbeError(f"QEMU did not answer within {DEADLINE_SECONDS:g} s") from None
+        except (VmError, OSError) as exc:
+            raise CpuProbeError(str(exc)) from exc
+        try:
+            results = _results(replies)
+            if not results:
+                raise _QemuRefusedError(_complaint(output))
+            return read_cpu(results)
+        except (AttributeError, KeyError, TypeError, ValueError) as exc:
+            raise CpuProbeError(f"unexpected answer: {exc}") from exc
+
+    async def _converse(
+        self, argv: Sequence[str], queries: Sequence[tuple[str, JsonObject]]
+    ) -> tuple[str, bytes]:
+        """What QEMU printed, and what its monitor replied: a few kilobytes, which the socket holds."""
+        commands = [
+            {"execute": "qmp_capabilities"},
+            *({"execute": name, "arguments": given, "id": name} for name, given in queries),
+            {"execute": "quit"},
+        ]
+        ours, theirs = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        with ours, theirs:
+            ours.sendall("".join(f"{json.dumps(one)}\n" for one in commands).encode())
+            # QEMU drops the commands of a client that has left. Holding our end as well, it gets to
+            # `quit` even if this node dies.
+            output = await self._launcher.output(
+                *argv, descriptors=(theirs.fileno(), ours.fileno())
+            )
+            replies = b""
+            with contextlib.suppress(BlockingIOError):
+                while piece := ours.recv(65536):
+                    replies += piece
+        return output, replies
+
+
+def _results(replies: bytes) -> list[Any]:
+    """Raises CpuProbeError: QEMU refused a query."""
+    results = []
+    for reply in map(json.loads, replies.splitlines()):
+        if "error" in reply:
+            raise CpuProbeError(f"QEMU refused {reply.get('id')}: {reply['error']['desc']}")
+        if "id" in reply:
+            results.append(reply["return"])
+    return results
+
+
+def _complaint(output: str) -> str:
+    lines = [line.strip() for line in output.splitlines() if line and "warning:" not in line]
+    return "; ".join(lines)[:300] or "QEMU ended without a message"
