@@ -14,6 +14,8 @@ from tests.api.calling import calling, records
 from tests.api.conftest import running
 from tests.security.stand_ins import verified
 
+pytestmark = pytest.mark.slow
+
 PAGE = 4096
 """What is left of a file's last page takes records though the disk is full."""
 

@@ -18,6 +18,8 @@ from bench.lab.relay import wan
 from bench.lab_nodes import Site, nodes
 from tests.lab.privilege import needs_lab
 
+pytestmark = pytest.mark.slow
+
 
 def test_jains_index_is_one_where_all_get_the_same_and_less_where_one_gets_most() -> None:
     assert jain([5.0, 5.0, 5.0]) == 1

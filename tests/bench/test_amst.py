@@ -25,6 +25,8 @@ from bench.amst_pair import (
 from bench.harness import BenchError
 from bench.series import Series
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024**2
 SIZE = 8 * MIB + 4096 + 17
 DEADLINE = 120.0

@@ -13,6 +13,8 @@ from bench import amst_wan
 from bench.amst_wan import Cell, seconds_to
 from tests.lab.privilege import needs_lab
 
+pytestmark = pytest.mark.slow
+
 MBIT = 125_000
 
 

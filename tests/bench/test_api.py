@@ -8,6 +8,8 @@ import pytest
 from bench import __main__ as entry
 from bench import api
 
+pytestmark = pytest.mark.slow
+
 BRIEF = ["api", "--rounds", "1", "--calls", "32", "--only"]
 
 

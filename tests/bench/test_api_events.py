@@ -1,6 +1,10 @@
 """The bench of the events, at its smallest."""
 
+import pytest
+
 from bench.api_events import measure_events
+
+pytestmark = pytest.mark.slow
 
 
 def test_every_client_of_both_servers_gets_every_event() -> None:

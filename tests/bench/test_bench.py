@@ -10,6 +10,8 @@ from bench import __main__ as entry
 from bench import boot, parallel, stress
 from bench.graphs import Graph, Node, reference
 
+pytestmark = pytest.mark.slow
+
 FIGURES = {"p50": 0.2, "p95": 0.3, "p99": 0.4}
 MILLISECONDS = {"p50": 200.0, "p95": 300.0, "p99": 400.0}
 BOOT: dict[str, Any] = {

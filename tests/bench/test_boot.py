@@ -9,6 +9,8 @@ import pytest
 from bench import __main__ as entry
 from bench import boot
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_boot_is_measured_against_a_floor_of_exactly_its_modules(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

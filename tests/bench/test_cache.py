@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from bench import cache
 from bench.harness import run_worker
 from bench.servers.redis import RedisServer
+
+pytestmark = pytest.mark.slow
 
 
 def test_nodes_find_what_was_filled_in_for_them() -> None:

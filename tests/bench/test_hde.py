@@ -16,6 +16,8 @@ from bench.hde_link import KINDS, SHORT, Place, parse_kinds, standing
 from bench.hde_pair import ADAPTIVE, ALONE, FIXED, Moved, paired
 from tests.lab.privilege import needs_lab
 
+pytestmark = pytest.mark.slow
+
 LOOPBACK = SHORT["loopback"]
 DEADLINE = 120.0
 

@@ -15,6 +15,8 @@ from bench.harness import BenchError
 from bench.hde_data import MIB, PAGE, PHASES, WORD, DataMaker, library_blocks, write_dirty
 from bench.log_text import log_text
 
+pytestmark = pytest.mark.slow
+
 SIZE = 4 * MIB
 
 

@@ -8,6 +8,8 @@ from bench import hde_micro
 from bench.harness import BenchError
 from novacron._native import hde
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,11 @@
 import json
 import math
 
+import pytest
+
 from bench.migrate import as_text, compared
+
+pytestmark = pytest.mark.slow
 
 
 def moved(seconds, size, **more):

@@ -11,6 +11,8 @@ import pytest
 from bench import pba, pba_model, pba_peers
 from novacron.dwcp.pba.traces import Trace
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_shipped_models_beat_ar10_on_files_they_have_not_seen(tmp_path):
     for number, trace in enumerate(pba_model.generated(7, 12, 200)):

@@ -16,6 +16,8 @@ from bench.file_peers import Move, same_bytes
 from bench.harness import BenchError
 from bench.processes import Measured
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024**2
 DEADLINE = 120.0
 

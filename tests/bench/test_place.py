@@ -10,6 +10,8 @@ from bench import place
 from bench.harness import BenchError
 from bench.vm_trace import INCLUDED, Vm, read, sample
 
+pytestmark = pytest.mark.slow
+
 HOUR = 3600.0
 
 

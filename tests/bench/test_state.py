@@ -1,7 +1,11 @@
 """What the bench of the shared state counts."""
 
+import pytest
+
 from bench.state_gossip import to_all
 from bench.state_simulation import DELAY, simulate
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_change_has_reached_all_when_the_last_has_it_or_the_one_that_replaced_it():

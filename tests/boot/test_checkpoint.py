@@ -197,6 +197,7 @@ def test_an_ordered_end_leaves_nothing(data: DataDirectory) -> None:
     assert (data.boot / "undo.journal").read_bytes() == b"end 00000000\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_every_damage_is_quarantined_and_named_and_the_boot_goes_on(
     data: DataDirectory, name: str

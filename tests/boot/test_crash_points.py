@@ -272,6 +272,7 @@ def test_an_undisturbed_boot_leaves_its_permanent_effects_and_no_other(
     assert undone == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails", [False, True], ids=["that succeeds", "that is rolled back"])
 @pytest.mark.parametrize("history", HISTORIES)
 @pytest.mark.parametrize("variant", VARIANTS)
@@ -303,6 +304,7 @@ def test_a_boot_can_die_after_any_operation(
         root.rename(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_recovery_itself_can_die_after_any_operation(
     tmp_path: Path, seed: int, expected: dict[str, object]

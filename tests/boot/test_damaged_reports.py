@@ -14,6 +14,7 @@ from tests.boot.reports import failed_report, small_report
 from tests.sampling import share
 
 
+@pytest.mark.slow
 def test_no_truncation_zeroing_or_flipped_bit_changes_what_a_report_says(tmp_path: Path) -> None:
     original = failed_report().data
     content = encode(failed_report())

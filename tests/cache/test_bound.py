@@ -21,6 +21,8 @@ from novacron.cache.redis import now
 from novacron.cache.redis_client import CONNECTIONS
 from tests.cache.redis_nodes import Node, new_prefix
 
+pytestmark = pytest.mark.slow
+
 BOUND = 0.4
 KEYS = [f"key {number}" for number in range(4)]
 

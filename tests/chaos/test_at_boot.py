@@ -15,6 +15,8 @@ from tests.chaos.faults import POSTGRESQL, REDIS, Fault
 from tests.chaos.nodes import ATTENTIVE, start_node
 from tests.chaos.test_under_load import Loaded
 
+pytestmark = pytest.mark.slow
+
 BOOT = {
     **ATTENTIVE,
     "deadlines": {"core": 120.0, "total": 120.0},

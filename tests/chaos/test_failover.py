@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from bench.failover import run
+
+pytestmark = pytest.mark.slow
 
 
 def test_nodes_go_on_with_the_promoted_server_and_nothing_acknowledged_is_lost(

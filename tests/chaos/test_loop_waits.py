@@ -12,6 +12,8 @@ import pytest
 from tests.chaos.loop_waits import LoopWaits
 from tests.integration.node_process import wait_until
 
+pytestmark = pytest.mark.slow
+
 LOOP = """
 import os, select, socket, subprocess, sys, threading, time
 from pathlib import Path

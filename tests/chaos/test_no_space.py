@@ -16,6 +16,8 @@ from tests.chaos.nodes import start_node
 from tests.chaos.test_under_load import UNABLE, WHOLE, WRITE, Loaded, statuses
 from tests.prerequisites import tmpfs
 
+pytestmark = pytest.mark.slow
+
 SIZE = "192m"
 """A new cluster of PostgreSQL takes some 60 MB; a segment of its log is 16 MB."""
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.chaos.faults import POSTGRESQL, REDIS
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_page_lists_each_fault_with_what_is_done(repository: Path) -> None:

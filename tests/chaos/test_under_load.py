@@ -19,6 +19,8 @@ from tests.chaos.loop_waits import LoopWaits
 from tests.chaos.nodes import ATTENTIVE, start_node
 from tests.integration.node_process import NodeProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 ENOUGH = 4
 """Answers on each path, twice as many as there are writers: some of the calls began when others had
 already been answered."""

@@ -12,6 +12,7 @@ import pytest
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "writes"), [("begin", 3), ("issue", 3), ("finish", 5), ("abort", 3)]
 )

@@ -94,6 +94,7 @@ def loaded_value(key: Key, **layers: Any) -> Any:
         return sorted((problem.key, problem.message) for problem in error.problems)
 
 
+@pytest.mark.slow
 @given(assignments())
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=150)
 def test_a_value_is_the_same_through_every_layer(
@@ -138,6 +139,7 @@ JSON_VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.sampled_from(sorted(all_keys())), JSON_VALUES)
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=300)
 def test_any_value_at_any_key_is_taken_or_refused_in_words(

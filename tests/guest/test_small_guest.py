@@ -9,6 +9,8 @@ import pytest
 
 from tests.orchestration.hosts import MIB, Host, boot, run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:

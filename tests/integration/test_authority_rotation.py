@@ -17,6 +17,8 @@ from tests.integration.node_process import DEADLINE, REPOSITORY, ask, wait_until
 from tests.integration.two_nodes import digest, sparse_image
 from tests.servers import Cluster, postgresql_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def database() -> Iterator[Cluster]:

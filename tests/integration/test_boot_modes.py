@@ -35,6 +35,7 @@ def test_check_touches_nothing_and_makes_no_data_directory(tmp_path: Path) -> No
     assert tree(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_check_leaves_a_data_directory_as_it_is_even_while_a_node_runs_on_it(data: Path) -> None:
     before = tree(data)
     done = look_here("--check", "--json", "--data-dir", str(data))
@@ -43,6 +44,7 @@ def test_check_leaves_a_data_directory_as_it_is_even_while_a_node_runs_on_it(dat
     assert tree(data) == before
 
 
+@pytest.mark.slow
 def test_check_opens_what_the_boot_would_open_and_changes_nothing(tmp_path: Path) -> None:
     gone = tmp_path / "gone"
     before = tree(tmp_path)
@@ -69,6 +71,7 @@ def test_check_opens_what_the_boot_would_open_and_changes_nothing(tmp_path: Path
     assert tree(tmp_path) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missing", ["ca.pem", "node.pem", "node.key", "the node's id"])
 def test_check_finds_what_is_wrong_with_certificates_from_outside(
     tmp_path: Path, missing: str
@@ -98,6 +101,7 @@ def test_check_finds_what_is_wrong_with_certificates_from_outside(
     assert words in done.stderr
 
 
+@pytest.mark.slow
 def test_check_finds_a_data_directory_that_cannot_be_one(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     done = look_here("--check", "--json", "--data-dir", str(tmp_path / "file" / "data"))
@@ -121,6 +125,7 @@ def test_check_lists_every_problem_and_is_exit_78(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.slow
 def test_a_criticality_of_an_unknown_component_is_refused_by_check_and_by_the_boot(
     tmp_path: Path,
 ) -> None:
@@ -171,6 +176,7 @@ def test_analyze_without_any_boot_says_so(tmp_path: Path) -> None:
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 def test_an_invalid_configuration_points_to_the_last_known_good_one_which_boots(
     tmp_path: Path,
 ) -> None:
@@ -188,6 +194,7 @@ def test_an_invalid_configuration_points_to_the_last_known_good_one_which_boots(
     assert checkpoint["configuration"]["cache"]["ttl"] == 123
 
 
+@pytest.mark.slow
 def test_a_boot_that_fails_on_a_changed_configuration_names_the_way_back(data: Path) -> None:
     with taken_port() as port:
         failed = boot_once(data, "--set", f"api.port={port}")
@@ -197,6 +204,7 @@ def test_a_boot_that_fails_on_a_changed_configuration_names_the_way_back(data: P
     assert again.process.returncode == 0, again.text()
 
 
+@pytest.mark.slow
 def test_a_boot_that_fails_on_the_known_good_configuration_does_not(tmp_path: Path) -> None:
     data = tmp_path / "data"
     port = free_port()
@@ -210,6 +218,7 @@ def test_a_boot_that_fails_on_the_known_good_configuration_does_not(tmp_path: Pa
     assert "--last-known-good" not in event["failure"]["remedy"]
 
 
+@pytest.mark.slow
 def test_without_a_known_good_configuration_the_message_says_so(tmp_path: Path) -> None:
     node = boot_once(tmp_path / "data", "--last-known-good")
 
@@ -217,6 +226,7 @@ def test_without_a_known_good_configuration_the_message_says_so(tmp_path: Path) 
     assert "no boot with this data directory has become READY yet" in node.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", b"\0" * 900, b'{"format":1}'])
 def test_a_damaged_known_good_configuration_is_not_believed(data: Path, damage: bytes) -> None:
     (data / "boot" / "last-known-good.json").write_bytes(damage)

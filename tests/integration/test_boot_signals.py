@@ -40,6 +40,7 @@ def test_a_signal_stops_the_node_in_order(data: Path, number: signal.Signals) ->
     assert (checkpoint["checkpoint"], checkpoint["owed"]) == ("stopped", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", PHASES)
 def test_a_signal_during_the_boot_rolls_back_and_the_exit_is_clean(data: Path, phase: str) -> None:
     def on_event(node: NodeProcess, event: dict[str, Any]) -> None:

@@ -14,6 +14,8 @@ from tests.integration.commands import run_here
 from tests.integration.node_process import ANY_HOST, NodeProcess
 from tests.servers import Cluster, postgresql_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:

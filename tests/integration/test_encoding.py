@@ -6,6 +6,8 @@ import json
 import os
 from pathlib import Path
 
+import pytest
+
 from novacron.units import MIB
 from tests.integration.node_process import ask
 from tests.integration.two_nodes import Pair, digest, start_both
@@ -44,6 +46,7 @@ def test_what_was_encoded_is_told_by_both_nodes_and_kept_over_a_restart(
     assert kept["coding"] == coding
 
 
+@pytest.mark.slow
 def test_what_is_sent_with_codec_off_is_as_large_on_the_wire_as_it_is(
     nodes: Pair, tmp_path: Path
 ) -> None:
@@ -56,6 +59,7 @@ def test_what_is_sent_with_codec_off_is_as_large_on_the_wire_as_it_is(
     assert digest(two.transfers / "in" / "secret.txt") == digest(path)
 
 
+@pytest.mark.slow
 def test_messages_about_many_files_are_encoded_and_counted(nodes: Pair, tmp_path: Path) -> None:
     one, two = nodes
     directory = tmp_path / "many"

@@ -20,6 +20,8 @@ from novacron.security.pki.authority import Authority
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import wait_until
 
+pytestmark = pytest.mark.slow
+
 DUE = 120.0
 """Seconds a certificate is still valid whose time to be renewed has come."""
 

@@ -78,6 +78,7 @@ def play(
         return scene.run(forked=forked), {**words, "data": scene.data, "root": scene.root}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", CAUSES, ids=[cause.name.replace(" ", "-") for cause in CAUSES])
 def test_an_operator_is_told_what_failed_and_why_and_what_to_do(
     cause: Cause, forked: Boot, tmp_path: Path, lived: Callable[[str], Path]

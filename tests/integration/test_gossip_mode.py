@@ -6,10 +6,14 @@ import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from novacron.data_directory import DataDirectory
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import wait_until
 from tests.vm.launching import nothing_left
+
+pytestmark = pytest.mark.slow
 
 
 def test_machines_are_known_unasked_and_change_their_node_by_migration_only(tmp_path: Path) -> None:

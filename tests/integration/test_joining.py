@@ -68,6 +68,7 @@ def test_two_machines_join_and_one_is_taken_out_again(machines: list[Machine]) -
     assert {"node.join", "trust.sign", "certificate.revoke"} <= set(actions)
 
 
+@pytest.mark.slow
 def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: Path) -> None:
     one, two, three = machines
     token = one.token()
@@ -113,6 +114,7 @@ def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: 
         other.kill()
 
 
+@pytest.mark.slow
 def test_of_two_machines_that_use_a_token_at_once_one_joins(machines: list[Machine]) -> None:
     one, two, three = machines
     token = one.token()
@@ -151,6 +153,7 @@ KILLED = textwrap.dedent("""
 """)
 
 
+@pytest.mark.slow
 def test_a_join_that_is_killed_at_any_write_is_finished_by_the_same_command(
     machines: list[Machine], tmp_path: Path
 ) -> None:

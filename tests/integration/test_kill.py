@@ -149,6 +149,7 @@ def kill_at(wanted: Callable[[Event], bool]) -> Callable[[NodeProcess, Event], N
 
 # The checkpoints between the first and the last of a first boot come right after the phases that the
 # next test kills.
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("checkpoint", "booted"),
     [
@@ -179,6 +180,7 @@ def test_a_node_killed_at_a_checkpoint_boots_again(
     checker.keys_open(data, checkpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", share(["pre_init", "core", "services", "post_init"], 2, 1))
 def test_a_node_killed_while_it_writes_a_checkpoint_boots_again(
     tmp_path: Path, checker: Checker, phase: str
@@ -220,6 +222,7 @@ def test_a_running_node_that_is_killed_leaves_a_registration_that_the_next_boot_
     assert not ready_file.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_a_node_killed_at_random_moments_boots_again(
     tmp_path: Path, reference: Reference, checker: Checker, shard: int

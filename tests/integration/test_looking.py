@@ -8,11 +8,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 from trio_websocket import open_websocket_url
 
 from tests.cli.test_support import unpacked
 from tests.integration.two_nodes import LocalNode, Pair
+
+pytestmark = pytest.mark.slow
 
 TEXT = '=<b>"a"\r\n\x1b[2J'
 

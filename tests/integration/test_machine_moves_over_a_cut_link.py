@@ -20,7 +20,7 @@ from tests.integration.node_process import wait_until
 from tests.lab.privilege import needs_lab
 from tests.vm.launching import end_processes
 
-pytestmark = needs_lab
+pytestmark = [needs_lab, pytest.mark.slow]
 
 WRITER = "i=0; while :; do i=$((i+1)); echo $i >>/mnt/log; sync; done"
 

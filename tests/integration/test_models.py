@@ -5,7 +5,11 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+import pytest
+
 from tests.integration.two_nodes import Pair
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_model_is_trained_promoted_damaged_and_rolled_back(stopped: Pair, tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 
 from guest.build import APPEND, build
 from novacron.api.operations import answers
@@ -20,6 +21,8 @@ from tests.integration.two_nodes import LocalNode, Pair
 from tests.monitoring import servers
 from tests.monitoring.servers import Inbox, attributes
 from tests.vm.launching import nothing_left
+
+pytestmark = pytest.mark.slow
 
 CONFIGS = REPOSITORY / "configs"
 

@@ -17,6 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from bench.lab.netns import Veth
 from bench.lab_nodes import LabNode
 from guest.build import APPEND, build
@@ -27,7 +29,7 @@ from tests.integration.node_process import wait_until
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
 
-pytestmark = [needs_lab, soak_only]
+pytestmark = [needs_lab, soak_only, pytest.mark.slow]
 hosts, place = moves.hosts, moves.place
 
 MEAN = 5 * MIB

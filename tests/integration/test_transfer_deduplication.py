@@ -22,6 +22,8 @@ from tests.integration.two_nodes import (
     two_nodes,
 )
 
+pytestmark = pytest.mark.slow
+
 SIZE = 48 * MIB
 BESIDE = 640 * KIB
 """What a change of a few bytes costs at most: two blocks of 256 KiB, and what encoding adds."""

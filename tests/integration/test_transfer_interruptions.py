@@ -11,6 +11,8 @@ from novacron.units import MIB
 from tests.integration.node_process import DEADLINE
 from tests.integration.two_nodes import Pair, digest, left_over, sparse_image, start_both
 
+pytestmark = pytest.mark.slow
+
 SIZE = 32 * MIB
 RATE = 8_000_000
 WINDOW = 4 * MIB

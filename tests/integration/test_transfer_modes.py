@@ -11,6 +11,8 @@ from novacron.units import MIB
 from tests.integration.node_process import REPOSITORY
 from tests.integration.two_nodes import Pair, digest, sparse_image, start_both
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def image(tmp_path: Path) -> Path:

@@ -15,6 +15,7 @@ from tests.integration.two_nodes import Pair, digest, left_over, sparse_image
 SIZE = 24 * MIB
 
 
+@pytest.mark.slow
 def test_links_and_pipes_in_a_tree_are_skipped_and_told_of(nodes: Pair, tmp_path: Path) -> None:
     one, two = nodes
     tree = tmp_path / "tree"
@@ -60,6 +61,7 @@ def test_a_viewer_looks_and_changes_nothing(nodes: Pair, tmp_path: Path) -> None
     assert one.ask(f"transfers/{id}")["state"] in ("waiting", "connecting", "moving")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["refuse", "restart"])
 def test_a_file_that_changes_while_it_is_sent_arrives_whole_or_not_at_all(
     nodes: Pair, tmp_path: Path, mode: str

@@ -62,6 +62,7 @@ def test_a_directory_is_received_by_the_id_of_its_node(nodes: Pair, tmp_path: Pa
     )
 
 
+@pytest.mark.slow
 def test_ctrl_c_cancels_at_both_ends_and_leaves_nothing(nodes: Pair, tmp_path: Path) -> None:
     one, two = nodes
     image = sparse_image(tmp_path / "disk.img", 64 * MIB, (0, 64 * MIB))
@@ -84,6 +85,7 @@ def test_ctrl_c_cancels_at_both_ends_and_leaves_nothing(nodes: Pair, tmp_path: P
     assert list(two.transfers.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_transfer_is_paused_resumed_and_limited_from_either_end(
     nodes: Pair, tmp_path: Path
 ) -> None:
@@ -101,6 +103,7 @@ def test_a_transfer_is_paused_resumed_and_limited_from_either_end(
     assert digest(two.transfers / "disk.img") == digest(image)
 
 
+@pytest.mark.slow
 def test_what_is_there_stays_unless_it_is_to_be_overwritten(nodes: Pair, image: Path) -> None:
     one, two = nodes
     (two.transfers / "disk.img").write_text("old")
@@ -145,6 +148,7 @@ def test_an_operator_sends_from_the_directories_only_and_through_no_link(
     assert digest(two.transfers / "inside.img") == digest(inside)
 
 
+@pytest.mark.slow
 def test_a_node_without_the_other_says_so(stopped: Pair, image: Path) -> None:
     one, two = stopped
     one.start()

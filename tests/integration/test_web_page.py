@@ -87,6 +87,7 @@ def type_in_console(browser: Browser, line: str, answer: str) -> None:
     browser.see(answer, ".xterm-rows")
 
 
+@pytest.mark.slow
 def test_the_whole_life_of_a_machine_needs_no_terminal(
     hosts: Pair, browser: Browser, tmp_path: Path
 ) -> None:

@@ -16,7 +16,7 @@ from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, digest, sparse_image, two_nodes
 from tests.lab.privilege import needs_lab
 
-pytestmark = needs_lab
+pytestmark = [needs_lab, pytest.mark.slow]
 
 DETECTION = {"interval": "0.2", "samples": "10", "cool_down": "2"}
 """A path is judged anew within two seconds."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from bench.lab.relay import WanPath, wan
@@ -12,7 +13,7 @@ from novacron.environment.path import PathMeasure
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import SocketPair, connect, drain
 
-pytestmark = needs_lab
+pytestmark = [needs_lab, pytest.mark.slow]
 
 SIZE = 4_000_000
 DEADLINE = 120.0

@@ -22,7 +22,7 @@ COUNT = 400
 ECT = 2
 CE = 3
 
-pytestmark = needs_lab
+pytestmark = [needs_lab, pytest.mark.slow]
 
 
 async def settled(relay: Relay, packets: int) -> None:

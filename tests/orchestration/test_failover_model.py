@@ -12,6 +12,7 @@ from tests.orchestration.failover_world import World
 from tests.sampling import share
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", share(range(140), 35))
 def test_no_machine_runs_twice_and_each_runs_in_the_end(seed):
     world = World(seed)

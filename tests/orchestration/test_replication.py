@@ -143,6 +143,7 @@ async def write_both(parts, byte):
     return disks(parts)
 
 
+@pytest.mark.slow
 async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatch):
     async with hosts[1].running() as b:
         async with hosts[0].running() as a:

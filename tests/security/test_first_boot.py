@@ -145,6 +145,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", [0.0, 0.02, 0.04, 0.06])
 def test_a_first_boot_killed_by_the_kernel_is_finished_by_the_next(
     tmp_path: Path, repository: Path, wait: float

@@ -16,7 +16,7 @@ from tests.trials.counters import Counters
 from tests.trials.faults import FAULTS, mute, pause, power_cut, split
 from tests.trials.site import Host, Site, open_site
 
-pytestmark = needs_lab
+pytestmark = [needs_lab, pytest.mark.slow]
 
 SURVIVES = ("--pool", "team", "--on-node-loss", "restart")
 

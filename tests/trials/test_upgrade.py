@@ -12,7 +12,7 @@ from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
 from tests.trials.site import Host, Site, boot, open_site
 
-pytestmark = [needs_lab, soak_only]
+pytestmark = [needs_lab, soak_only, pytest.mark.slow]
 
 BEFORE = "79f74ad0ec0044fd5ca9bb31c61535b24bd64a77"
 

@@ -119,6 +119,7 @@ async def test_what_was_in_a_file_is_in_etcd_after_the_move(tmp_path: Path) -> N
     await state.close()
 
 
+@pytest.mark.slow
 async def test_a_file_that_lost_its_last_changes_gives_greater_tokens(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     state = EmbeddedState(path, DataDirectory(tmp_path))

@@ -19,6 +19,8 @@ from tests.cluster.state.stores import etcd_store
 from tests.cluster.state.workload import Workload
 from tests.sampling import EVERY
 
+pytestmark = pytest.mark.slow
+
 FAULTS = 3 * int(os.environ.get("KILLS", "1"))
 """Two in three are kills."""
 ANSWERS = 700 if EVERY else 30

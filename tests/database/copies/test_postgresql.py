@@ -140,6 +140,7 @@ def writers(world: World, count: int = 2) -> Iterator[None]:
     assert failures == []
 
 
+@pytest.mark.slow
 def test_a_backup_under_writers_is_of_one_moment(world: World, tmp_path: Path) -> None:
     with writers(world):
         for number in range(6):
@@ -195,6 +196,7 @@ def test_a_statement_that_takes_long_is_waited_for(world: World) -> None:
         assert session.one("SELECT 7 FROM pg_sleep(1.5)") == 7
 
 
+@pytest.mark.slow
 def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -225,6 +227,7 @@ def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     assert list(target.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_backup_can_be_taken_from_a_standby_and_a_restoration_cannot(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -293,6 +296,7 @@ def in_child(work: Callable[[], object]) -> int:
     return child
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["restore", "copy"])
 def test_what_is_killed_leaves_the_old_rows_or_the_new(
     world: World, tmp_path: Path, what: str
@@ -332,6 +336,7 @@ def test_what_is_killed_leaves_the_old_rows_or_the_new(
     assert 100 in outcomes, "some of them were killed before they were done"
 
 
+@pytest.mark.slow
 def test_a_server_that_is_killed_under_a_restoration_has_the_old_rows_or_the_new(
     tmp_path: Path,
 ) -> None:

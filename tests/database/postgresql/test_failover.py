@@ -151,6 +151,7 @@ async def test_a_store_goes_on_with_the_promoted_server_and_never_with_the_one_i
     assert written <= items(pair.primary)
 
 
+@pytest.mark.slow
 async def test_a_node_that_boots_takes_the_newest_of_two_and_says_that_there_is_another(
     divided: World, tmp_path: Path, often: None
 ) -> None:
@@ -177,6 +178,7 @@ async def test_a_node_that_boots_takes_the_newest_of_two_and_says_that_there_is_
             await trio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_a_node_moves_by_itself_to_a_server_that_was_promoted_beside_a_living_one(
     world: World, often: None
 ) -> None:
@@ -198,6 +200,7 @@ async def test_a_node_moves_by_itself_to_a_server_that_was_promoted_beside_a_liv
     assert items(pair.primary) == {2}
 
 
+@pytest.mark.slow
 async def test_a_commit_that_no_standby_confirms_is_not_acknowledged_and_has_the_node_look_around(
     world: World, steered_clock: MockClock
 ) -> None:
@@ -219,6 +222,7 @@ async def test_a_commit_that_no_standby_confirms_is_not_acknowledged_and_has_the
         assert store.pool.server == pair.primary.address
 
 
+@pytest.mark.slow
 async def test_a_server_that_is_named_twice_is_not_taken_for_two(
     world: World, often: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -253,6 +257,7 @@ def promote_once_more(server: PostgreSQL) -> None:
     server.promote()
 
 
+@pytest.mark.slow
 async def test_two_servers_that_were_both_promoted_are_told_to_the_operator(
     world: World, often: None
 ) -> None:
@@ -271,6 +276,7 @@ async def test_two_servers_that_were_both_promoted_are_told_to_the_operator(
         await in_thread(lambda: promote_once_more(pair.primary))
 
 
+@pytest.mark.slow
 async def test_a_server_may_refuse_a_statement_that_is_optional(world: World) -> None:
     async with world.opened() as store:
         deadline = trio.current_time() + 5.0

@@ -116,6 +116,7 @@ def test_a_file_that_is_something_else_is_kept(backed_up: Path) -> None:
     assert boot_and_judge(backed_up) == "replaced"
 
 
+@pytest.mark.slow
 def test_bits_flipped_anywhere_in_the_file_never_stop_a_boot(
     backed_up: Path, tmp_path: Path
 ) -> None:
@@ -139,6 +140,7 @@ def test_bits_flipped_anywhere_in_the_file_never_stop_a_boot(
     assert "kept" in outcomes, "flips in unused space go unnoticed"
 
 
+@pytest.mark.slow
 def test_bits_flipped_anywhere_in_the_log_never_stop_a_boot(with_log: Path, tmp_path: Path) -> None:
     log = with_log / "database" / "novacron.db-wal"
     original = log.read_bytes()

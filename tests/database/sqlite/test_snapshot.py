@@ -125,6 +125,7 @@ kill_at_each_statement(Path(sys.argv[1]), there=sys.argv[2] == "True")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("there", [False, True], ids=["missing", "empty"])
 def test_a_kill_at_any_statement_leaves_the_database_empty_or_whole(
     tmp_path: Path, there: bool

@@ -32,6 +32,7 @@ def test_gradients_are_the_slopes_of_the_loss(monkeypatch):
         assert rise == pytest.approx(2 * (slope * nudge).sum(), rel=1e-5)
 
 
+@pytest.mark.slow
 def test_training_learns_repeats_itself_and_never_sees_the_last_fifth():
     random = numpy.random.default_rng(0)
     dips = numpy.where(random.random((12, 100)) < 0.15, 2e6, random.normal(1e7, 1e5, (12, 100)))

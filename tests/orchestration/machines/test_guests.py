@@ -48,6 +48,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         assert state(parts, "web")["wanted"] == "stopped"
 
 
+@pytest.mark.slow
 async def test_a_machine_whose_disk_is_full_pauses_once_and_goes_on_once(host, small_pool):
     filler = small_pool / "filler"
     filler.write_bytes(b"x" * 148 * MIB)

@@ -164,6 +164,7 @@ async def test_what_cannot_be_kept_or_found_is_refused_at_once(host):
             await delete(parts, "other")
 
 
+@pytest.mark.slow
 async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeypatch):
     async with host.running() as parts:
         await boot_with_disk(parts)
@@ -246,6 +247,7 @@ TAKING = ("2", "3", "migrate", "-transaction", "transaction", "migrate-continue"
 RESTORING = ("3", "quit", "4", "-migrate-incoming", "migrate-incoming", "cont", "5")
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_killed_while_it_takes_or_restores_a_snapshot_costs_nothing(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)

@@ -13,6 +13,7 @@ def wrong(plan):
     return {check["part"]: check for check in plan["checks"] if not check["fits"]}
 
 
+@pytest.mark.slow
 async def test_a_busy_guest_is_measured(hosts):
     async with hosts[0].running() as a, hosts[1].running():
         await boot_with_disk(a)

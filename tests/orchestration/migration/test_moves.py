@@ -186,6 +186,7 @@ async def test_edits_that_wait_for_the_next_start_move_along(hosts):
         assert (await b.hypervisor.hardware(machine)).cpus == 1
 
 
+@pytest.mark.slow
 async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running(
     hosts, monkeypatch
 ):
@@ -212,6 +213,7 @@ async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running
             assert nothing_is_left(a)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["vm.offer", "vm.prepare", "vm.take"])
 @pytest.mark.parametrize("lost", ["request", "answer"])
 async def test_a_line_that_breaks_leaves_one_that_runs(hosts, monkeypatch, method, lost):
@@ -242,6 +244,7 @@ async def test_a_line_that_breaks_leaves_one_that_runs(hosts, monkeypatch, metho
         await move(here, name)
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_gone_for_good_is_not_waited_for(hosts):
     board = hosts[0].peers.board
     async with hosts[0].running() as a, hosts[1].running():
@@ -260,6 +263,7 @@ async def test_a_node_that_is_gone_for_good_is_not_waited_for(hosts):
         assert await runs(a)
 
 
+@pytest.mark.slow
 async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
     monkeypatch.setattr(source, "SHUT_DOWN", 0.5)
     async with hosts[0].running() as a, hosts[1].running():
@@ -271,6 +275,7 @@ async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
         assert await runs(a)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dies", ["source", "destination"])
 @pytest.mark.parametrize("method", ["vm.prepare", "vm.take"])
 @pytest.mark.parametrize("lost", ["request", "answer"])
@@ -303,6 +308,7 @@ async def test_a_node_that_dies_leaves_one_that_runs(hosts, monkeypatch, dies, m
         assert nothing_is_left(a if await runs(b) else b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dies", ["source", "destination"])
 async def test_a_qemu_that_dies_ends_the_move(hosts, monkeypatch, dies):
     async with hosts[0].running() as a, hosts[1].running() as b:

@@ -8,6 +8,8 @@ from novacron.vm.errors import VmCapacityError
 from tests.orchestration.hosts import create, until
 from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
 
+pytestmark = pytest.mark.slow
+
 
 async def move_slowly(parts):
     task = await parts.migration.migrate(MigrateVm(vm="web", to="b", limit_bps=1000), "test")

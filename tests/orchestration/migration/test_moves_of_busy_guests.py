@@ -1,8 +1,12 @@
 """A guest that writes faster than its link carries moves all the same."""
 
+import pytest
+
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.tasks.queue import ENDED
 from tests.orchestration.hosts import MIB, boot, ended, shell
+
+pytestmark = pytest.mark.slow
 
 
 async def test_it_is_slowed_down_until_it_has_moved(hosts):

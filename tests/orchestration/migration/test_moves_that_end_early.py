@@ -11,6 +11,7 @@ from tests.orchestration.hosts import create, ended, until
 from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "step",
     [

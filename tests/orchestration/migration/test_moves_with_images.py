@@ -7,6 +7,8 @@ from guest.disk import build_disk
 from novacron.orchestration.requests import MigrateVm
 from tests.orchestration.hosts import MIB, boot, bring, ended, failure, shell
 
+pytestmark = pytest.mark.slow
+
 FILES = "mount -o ro /dev/vda /mnt && cat /mnt/*.so* | md5sum"
 
 

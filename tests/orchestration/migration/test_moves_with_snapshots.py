@@ -47,6 +47,7 @@ def places(parts):
     return sorted(path.name for path in parts.pools.get("local").machines.glob("*/*"))
 
 
+@pytest.mark.slow
 async def test_a_running_machine_returns_to_its_snapshots_at_the_other_node(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await boot_with_disk(a)
@@ -75,6 +76,7 @@ async def test_a_running_machine_returns_to_its_snapshots_at_the_other_node(host
         assert layers(a)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [False, True])
 async def test_what_stands_on_an_image_brings_it_or_finds_it(hosts, tmp_path, known):
     for host in hosts:

@@ -17,6 +17,8 @@ from novacron.security.errors import AuditUnavailableError
 from novacron.security.storage import held
 from tests.security.stand_ins import prepared, verified
 
+pytestmark = pytest.mark.slow
+
 DEADLINE = 120.0
 
 

@@ -82,6 +82,7 @@ def test_a_rotation_killed_before_any_of_its_writes_leaves_a_keyring_that_opens(
     assert killed(scenario, tmp_path, other) >= writes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", share(["to_reference", "taken_over"], 2))
 def test_so_does_one_into_a_hardware_module(
     tmp_path: Path, scenario: str, monkeypatch: pytest.MonkeyPatch

@@ -54,6 +54,7 @@ async def test_a_lost_link_is_made_again_and_only_what_is_missing_moves(
         assert nodes.b.parts() == nodes.b.journals() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", share(range(6), 2))
 async def test_a_link_lost_again_and_again_costs_no_byte_and_no_file(
     tmp_path: Path, certificates: MakeCertificates, seed: int
@@ -152,6 +153,7 @@ async def test_a_sender_that_dies_goes_on_by_itself_when_it_is_back(
         assert view_of(received).bytes_moved == 80 * CHUNK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_both_ends_die_at_any_moment_and_every_file_arrives(
     tmp_path: Path, certificates: MakeCertificates, seed: int
