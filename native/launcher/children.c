@@ -12,7 +12,7 @@
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
-#include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -284,4 +284,33 @@ void children_reap(void)
             child_forget_output(child);
             break;
         }
+}
+
+size_t children_bound(void)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < launcher.children_count; i++)
+        count += launcher.children[i].bound && !launcher.children[i].ended;
+    return count;
+}
+
+bool orphan_signal(pid_t pid, uint64_t started, int number)
+{
+    uid_t user = launcher.identity.change ? launcher.identity.uid : geteuid();
+    char path[32];
+    struct stat status;
+    bool sent;
+    int process;
+
+    /* Opened before the checks, so that the signal cannot hit a later process of this pid. */
+    if (pid == getpid() || (process = (int)syscall(SYS_pidfd_open, pid, 0U)) < 0)
+        return false;
+    (void)snprintf(path, sizeof path, "/proc/%d", (int)pid);
+    /* Only the user that QEMU runs as: a launcher run by root lends out nothing of root's. */
+    sent = user != 0 && stat(path, &status) == 0 && status.st_uid == user &&
+           start_time(pid) == started &&
+           syscall(SYS_pidfd_send_signal, process, number, NULL, 0U) == 0;
+    (void)close(process);
+    return sent;
 }

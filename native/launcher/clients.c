@@ -158,7 +158,7 @@ void clients_serve(const char *path, int linger)
 
     children_reap();
     watchdog_look();
-    for (;;) {
+    while (!launcher.retiring || children_bound() > 0) {
         size_t count = gather(waited);
         int ready = poll(waited, count, linger >= 0 && is_idle() ? linger * 1000 : -1);
 

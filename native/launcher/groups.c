@@ -108,6 +108,24 @@ void groups_prepare(void)
     remove_empty();
 }
 
+void groups_enter_leaf(void)
+{
+    char line[4096];
+    const char *name;
+
+    root = open_own(line);
+    if (root < 0)
+        return;
+    name = strrchr(line, '/') + 1;
+    /* systemd runs ExecReload= in .control, which is a leaf already and must stay one. */
+    if (strcmp(name, LEAF) != 0 && strcmp(name, ".control") != 0 && is_alone()) {
+        (void)mkdirat(root, LEAF, 0755);
+        (void)put(LEAF, "cgroup.procs", "0");
+    }
+    (void)close(root);
+    root = -1;
+}
+
 static const char *name_of(const char *id, char name[static NAME_SIZE])
 {
     (void)snprintf(name, NAME_SIZE, PREFIX "%.*s", ID_SIZE - 1, id);

@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Raised with each change, so that a node replaces an older launcher that still runs. */
-#define LAUNCHER_VERSION 2
+#define LAUNCHER_VERSION 3
 
 enum {
     MAX_CHILDREN = 4096,
@@ -82,6 +82,7 @@ struct launcher {
     uint64_t last_number;
     struct identity identity;
     uid_t allowed; /* May ask too, besides root and the launcher's own user. */
+    bool retiring; /* Ends as soon as no process depends on its watchdog. */
     char program[4096];
     char **argv;
 };
@@ -98,6 +99,10 @@ void child_remove(struct child *child);
 /* Nobody asks how a process named output-… ended: what it wrote is all that was wanted. */
 void child_forget_output(struct child *child);
 void children_reap(void);
+/* How many running processes would die with the launcher. */
+size_t children_bound(void);
+/* Signals a process that an earlier launcher started, named by its pid and its start time. */
+bool orphan_signal(pid_t pid, uint64_t started, int number);
 
 /* confine.c */
 /* Returns what confine() takes, or -1 where the kernel cannot do it. ret_wrong is set to the path
@@ -108,6 +113,8 @@ bool confine(int ruleset);
 
 /* groups.c */
 void groups_prepare(void);
+/* For the supervisor: leaves the unit's own group, which must be empty to pass controllers on. */
+void groups_enter_leaf(void);
 /* Returns whether the limits that were asked for hold. */
 bool group_create(const struct launch *launch);
 void group_enter(const char *id);
@@ -125,6 +132,10 @@ bool clients_listen(const char *path);
 void clients_serve(const char *path, int linger);
 uid_t client_user(int client, pid_t *ret_pid);
 void client_close(int client);
+
+/* supervisor.c. Both return an exit status; path is the launcher's socket. */
+int supervisor_run(const char *path);
+int supervisor_insert(const char *path);
 
 /* upgrade.c */
 /* Returns only where the program cannot be run, with errno. */

@@ -17,6 +17,8 @@
 
 static const char usage[] = "usage: novacron-launcher serve [--user NAME] [--allow NAME] [--linger "
                             "SECONDS] [--detach] SOCKET\n"
+                            "       novacron-launcher supervise [--allow NAME] SOCKET\n"
+                            "       novacron-launcher insert-supervisor [--allow NAME] SOCKET\n"
                             "       novacron-launcher version\n"
                             "       novacron-launcher kvm\n";
 
@@ -169,6 +171,8 @@ static int serve(int count, char **arguments)
 int main(int count, char **arguments)
 {
     const char *command = count > 1 ? arguments[1] : "";
+    bool supervise = count > 2 && strcmp(command, "supervise") == 0;
+    bool insert = count > 2 && strcmp(command, "insert-supervisor") == 0;
 
     if (strcmp(command, "version") == 0) {
         (void)printf("%d\n", LAUNCHER_VERSION);
@@ -176,7 +180,7 @@ int main(int count, char **arguments)
     }
     if (strcmp(command, "kvm") == 0)
         return kvm_probe();
-    if (strcmp(command, "serve") != 0) {
+    if (strcmp(command, "serve") != 0 && !supervise && !insert) {
         (void)fputs(usage, stderr);
         return EXIT_USAGE;
     }
@@ -185,5 +189,11 @@ int main(int count, char **arguments)
     launcher.allowed = (uid_t)-1;
     if (readlink("/proc/self/exe", launcher.program, sizeof launcher.program - 1) < 0)
         give_up("find", "its own program");
+    if (insert)
+        return supervisor_insert(arguments[count - 1]);
+    if (supervise) {
+        take_signals();
+        return supervisor_run(arguments[count - 1]);
+    }
     return serve(count - 1, arguments + 1);
 }

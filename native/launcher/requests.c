@@ -118,11 +118,18 @@ static void serve_memory(const struct request *request)
         request_answer(request->client, "ok", 2, child->memory);
 }
 
+/* Name and signal; then, if the client knows them, pid and start time. */
 static void serve_kill(const struct request *request)
 {
-    const struct child *child = named(request);
+    const struct child *child;
 
-    if (child == NULL)
+    if (request->count == 5 && child_find(request->fields[1]) == NULL &&
+        orphan_signal(atoi(request->fields[3]), strtoull(request->fields[4], NULL, 10),
+                      atoi(request->fields[2]))) {
+        request_answer(request->client, "ok", 2, -1);
+        return;
+    }
+    if ((child = named(request)) == NULL)
         return;
     /* One that was not waited for keeps its number: nobody else can be hit. */
     if (child->ended || request->count < 3 || kill(child->pid, atoi(request->fields[2])) != 0)
@@ -277,6 +284,16 @@ static void serve_upgrade(const struct request *request)
     refuse(request->client, "failed", "cannot run %s: %s", program, strerror(errno));
 }
 
+/* The answer is the number of processes that it stays for. An upgrade takes the request back. */
+static void serve_retire(const struct request *request)
+{
+    char text[32];
+    int size = snprintf(text, sizeof text, "ok%c%zu", 0, children_bound());
+
+    launcher.retiring = true;
+    request_answer(request->client, text, (size_t)size, -1);
+}
+
 static void dispatch(struct request *request)
 {
     const char *name = request->fields[0];
@@ -297,6 +314,8 @@ static void dispatch(struct request *request)
         serve_forget(request);
     else if (strcmp(name, "upgrade") == 0)
         serve_upgrade(request);
+    else if (strcmp(name, "retire") == 0)
+        serve_retire(request);
     else
         refuse(request->client, "invalid", "there is no such request");
 }

@@ -35,7 +35,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.qemu.access import Group, user_for
-from novacron.vm.qemu.processes import wait_ended
+from novacron.vm.qemu.processes import Process, is_visible, wait_ended
 
 PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
 UNIT = "novacron-launcher.service"
@@ -121,6 +121,18 @@ class Launcher:
 
     async def installed_version(self) -> int:
         return int(await self._run("version"))
+
+    async def check_visible(self) -> None:
+        """Raises VmUnavailableError: /proc hides the launcher's processes, so that a running VM would
+        count as stopped."""
+        answer, _ = await self._ask("hello")
+        if not is_visible(int(answer[1])):
+            raise VmUnavailableError(
+                "the node cannot see the processes of its VMs",
+                why=f"/proc hides the launcher, process {answer[1]}, from the node's user",
+                remedy="remove ProtectProc= from novacron.service; if /proc is mounted with hidepid=, "
+                "add the node's user to the group in its gid= option",
+            )
 
     async def start(self, launch: Launch) -> Child:
         """Start a program; returns when it runs.
@@ -213,12 +225,14 @@ class Launcher:
         """
         await self._ask("forget", id)
 
-    async def kill(self, id: str, number: int) -> None:
-        """Send a signal to a process, which this node's user may not be allowed to.
+    async def kill(self, id: str, number: int, process: Process | None = None) -> None:
+        """Send a signal to a process, which this node's user may not be allowed to. With *process* it also
+        reaches one that an earlier launcher started.
 
-        Raises VmNotFoundError: the launcher did not start it, or it ended.
+        Raises VmNotFoundError: there is no such process, or it ended.
         """
-        await self._ask("kill", id, str(int(number)))
+        known = () if process is None else (str(process.pid), str(process.started))
+        await self._ask("kill", id, str(int(number)), *known)
 
     async def watch(self, ids: Sequence[str], deadline: float | None) -> set[str]:
         """Have those processes stopped at *deadline*, in seconds of CLOCK_BOOTTIME, unless it is set anew by

@@ -44,6 +44,23 @@ def start_time(pid: int) -> int | None:
     return None if fields[0] in (b"Z", b"X") else int(fields[19])
 
 
+def is_visible(pid: int) -> bool:
+    """Whether /proc shows process *pid*: mounted with hidepid=, it hides those of other users."""
+    try:
+        return start_time(pid) is not None
+    except PermissionError:
+        return False
+
+
+def is_frozen(pid: int) -> bool:
+    """Whether a signal has stopped process *pid*, as the launcher's watchdog does."""
+    try:
+        text = Path(f"/proc/{pid}/stat").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    return text.rpartition(b")")[2].split()[0] == b"T"
+
+
 def is_running(pid: int, started: int) -> bool:
     """Whether the process that had *pid* then is still there."""
     return start_time(pid) == started

@@ -1,0 +1,148 @@
+"""A restart of the launcher's unit, as systemd performs it: SIGTERM to the main process, then a new one."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import socket
+import subprocess
+
+import pytest
+import trio
+
+from novacron.cluster.fence.heart import boot_time
+from novacron.config.vm import VmSettings
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.qemu import processes
+from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
+from tests.orchestration.hosts import MIB, until
+
+
+class Unit:
+    def __init__(self, data):
+        self.directory = data.root / "vm"
+        self.directory.mkdir()
+        self.program = shutil.copy(PROGRAM, self.directory)
+        self.launcher = Launcher(VmSettings(launcher=str(self.directory / "socket")), data)
+        self.started = []
+
+    def start(self, command="supervise", *options, **environment):
+        argv = [self.program, command, *options, "socket"]
+        self.started.append(subprocess.Popen(argv, cwd=self.directory, env=environment))
+        return self.started[-1]
+
+    async def stop(self, main):
+        main.terminate()
+        assert await trio.to_thread.run_sync(main.wait) == 0
+
+    async def pid(self):
+        return int((await self.launcher._ask("hello"))[0][1])
+
+    async def vm(self, **more):
+        launch = Launch("vm", ("/bin/sleep", "1000"), str(self.directory), MIB, **more)
+        return await self.launcher.start(launch)
+
+    def upgrade_program(self):
+        """As a package manager does: a new file at the same path."""
+        os.replace(shutil.copy(PROGRAM, self.directory / "new"), self.program)
+
+    async def until_upgraded(self, pid):
+        await until(lambda: os.readlink(f"/proc/{pid}/exe") == self.program, "the upgrade")
+
+
+@pytest.fixture
+def unit(launcher_data):
+    unit = Unit(launcher_data)
+    yield unit
+    for process in unit.started:
+        process.kill()
+        process.wait()
+
+
+async def test_a_failover_vm_survives_a_restart_and_is_fenced_throughout(unit):
+    main = unit.start()
+    vm = await unit.vm(bound=True)
+    pid = await unit.pid()
+    await unit.stop(main)
+    assert await unit.launcher.watch(["vm"], boot_time() + 0.05) == {"vm"}
+    await until(lambda: processes.is_frozen(vm.pid), "the freeze while the unit is stopped")
+
+    unit.upgrade_program()
+    main = unit.start()
+    await unit.until_upgraded(pid)
+    assert await unit.launcher.children() == [vm]
+    assert processes.is_frozen(vm.pid)
+    await unit.launcher.watch(["vm"], None)
+    assert not processes.is_frozen(vm.pid)
+
+    os.kill(pid, signal.SIGKILL)
+    await processes.wait_ended(vm.pid, vm.started)
+    assert await trio.to_thread.run_sync(main.wait) == 1
+
+
+async def test_a_stopped_unit_keeps_its_launcher_only_until_the_last_failover_vm_ends(unit):
+    main = unit.start()
+    vm = await unit.vm(bound=True)
+    pid = await unit.pid()
+    await unit.stop(main)
+    assert await unit.pid() == pid
+    os.kill(vm.pid, signal.SIGKILL)
+    await until(lambda: processes.start_time(pid) is None, "the launcher's end")
+
+
+async def test_a_reload_upgrades_both_processes(unit):
+    main = unit.start()
+    vm = await unit.vm(bound=True)
+    pid = await unit.pid()
+    unit.upgrade_program()
+    main.send_signal(signal.SIGHUP)
+    await unit.until_upgraded(main.pid)
+    await unit.until_upgraded(pid)
+    assert await unit.launcher.children() == [vm]
+
+
+async def test_a_launcher_that_is_the_main_process_gets_a_supervisor_once(unit):
+    old = unit.start("serve")
+    vm = await unit.vm(bound=True)
+    address = f"novacron-test-{old.pid}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
+        manager.bind(f"\0{address}")
+
+        def reload(main_pid):
+            told = {"MAINPID": str(main_pid), "NOTIFY_SOCKET": f"@{address}"}
+            assert unit.start("insert-supervisor", **told).wait() == 0
+
+        unit.upgrade_program()
+        reload(old.pid)
+        supervisor = int(manager.recv(100).removeprefix(b"MAINPID="))
+        await unit.until_upgraded(old.pid)
+        reload(supervisor)
+        with pytest.raises(BlockingIOError):
+            manager.recv(100)
+    os.kill(supervisor, signal.SIGTERM)
+    await until(lambda: processes.start_time(supervisor) is None, "the supervisor's end")
+    assert await unit.launcher.children() == [vm]
+
+
+async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(unit):
+    main = unit.start("supervise", "--user", "nobody")
+    vm = await unit.launcher._start(Launch("vm", ("/bin/sleep", "1000"), "/"), 2)
+    try:
+        pid = await unit.pid()
+        await unit.stop(main)
+        main = unit.start("supervise", "--user", "nobody")
+        assert await unit.pid() != pid
+        refused = [processes.Process("vm", vm.pid, vm.started + 1)]
+        if os.geteuid() == 0:
+            refused.append(processes.Process("vm", main.pid, processes.start_time(main.pid)))
+        for process in refused:
+            with pytest.raises(VmNotFoundError):
+                await unit.launcher.kill("vm", signal.SIGKILL, process)
+        await unit.launcher.kill("vm", signal.SIGKILL, processes.Process("vm", vm.pid, vm.started))
+        await processes.wait_ended(vm.pid, vm.started)
+    finally:
+        if processes.is_running(vm.pid, vm.started):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(vm.pid, signal.SIGKILL)
