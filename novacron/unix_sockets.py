@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 from pathlib import Path
 
 import trio
+
+_UCRED = struct.Struct("iII")
 
 
 async def connect(path: Path) -> trio.SocketStream:
@@ -33,3 +36,15 @@ async def connect_socket(path: Path, kind: int) -> trio.socket.SocketType:
     finally:
         os.close(directory)
     return plain
+
+
+async def listener_pid(path: Path) -> int | None:
+    """The process that listens on the stream socket *path*, whichever user it runs as; None: there is
+    none, or it has stopped accepting connections."""
+    try:
+        connection = await connect_socket(path, socket.SOCK_STREAM)
+    except OSError:
+        return None
+    with connection:
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    return int(_UCRED.unpack(credentials)[0])

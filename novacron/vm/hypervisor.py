@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -14,8 +15,9 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
+from novacron.unix_sockets import listener_pid
 from novacron.vm.description import Disk, Hardware, Image, Machine
-from novacron.vm.errors import VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.qemu import allowances, bridge, command_line, error_log, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Surroundings
@@ -118,6 +120,7 @@ class Hypervisor:
           deadline: See :meth:`watch`.
 
         Raises:
+          VmConflictError: its QEMU is running; nothing was touched.
           VmUnavailableError: no QEMU, or it refused to start; says why.
           VmUnresponsiveError: it does not answer.
         """
@@ -131,6 +134,13 @@ class Hypervisor:
             paused=paused,
         )
         directory = self.directory(machine.id)
+        await self._launcher.check_visible()
+        if (running := await self.find_own(machine.id)) is not None:
+            raise VmConflictError(
+                f"{machine.name} is already running",
+                why=f"its QEMU is process {running.pid}",
+                remedy=f"to start it anew, stop it first: novacron vm stop {machine.name}",
+            )
         await trio.to_thread.run_sync(_prepare, directory)
         await self.note(machine)
         size = command_line.memory_bytes(machine, around.accelerator, around.version)
@@ -194,17 +204,41 @@ class Hypervisor:
         await self._launcher.admit(*paths)
 
     async def find(self) -> dict[str, Process]:
-        """Every QEMU of this host that runs, by the id of its machine, whoever started it. Where a machine
-        moves between two nodes of one host, each has its own."""
-        everyone = sorted(await processes.running(), key=self.is_ours)
-        return {process.machine: process for process in everyone}
+        """Every QEMU of this host that runs, by the id of its VM, whoever started it. Where a VM migrates
+        between two nodes of one host, each has its own, and this node's is the one returned."""
+        found: dict[str, Process] = {}
+        for process in await processes.running():
+            if process.machine not in found or await self.is_ours(process):
+                found[process.machine] = process
+        return found
 
-    def is_ours(self, process: Process) -> bool:
+    async def find_own(self, id: str) -> Process | None:
+        """The running QEMU that this node started for VM *id*, if there is one."""
+        if not await trio.Path(self.directory(id)).is_dir():
+            return None
+        for process in await processes.running():
+            if process.machine == id and await self.is_ours(process):
+                return process
+        return None
+
+    async def is_ours(self, process: Process) -> bool:
         """Whether this node started it, as opposed to another program of this host."""
-        try:
+        with contextlib.suppress(OSError):
             return os.readlink(f"/proc/{process.pid}/cwd").startswith(f"{self._runs}/")
-        except OSError:
+        # /proc hides the working directory of another user's process. Each of the two other witnesses can
+        # be missing: a frozen QEMU accepts no connection, and a new launcher knows no earlier process.
+        directory = self.directory(process.machine)
+        if not await trio.Path(directory).is_dir():
             return False
+        if (pid := await listener_pid(directory / command_line.OPERATORS_MONITOR)) is not None:
+            return pid == process.pid
+        try:
+            children = await self._launcher.children()
+        except VmError:
+            return False
+        return any(
+            (child.pid, child.started) == (process.pid, process.started) for child in children
+        )
 
     def adopt(self, machine: Machine, process: Process) -> Guest:
         """A machine that an earlier run of the node has started."""
@@ -231,7 +265,7 @@ class Hypervisor:
             process,
             self.directory(machine.id),
             self._on_change,
-            self._launcher.kill,
+            partial(self._launcher.kill, process=process),
             bridged=any(nic.kind == "bridge" for nic in machine.nics),
         )
 

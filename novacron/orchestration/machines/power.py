@@ -3,6 +3,7 @@ their policy."""
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from novacron.orchestration.machines.inventory import Inventory
 from novacron.vm.description import Machine
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
-from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.guest import BEAT_DEADLINE, Guest
 from novacron.vm.qemu.machine_types import bootable_machine_type
 
 log = logging.getLogger("novacron.vm")
@@ -67,6 +68,8 @@ class Power:
 
         self.deadline: Callable[[str, str], float | None] = lambda id, name: None
         """Until when the machine of that id and name may run here; raises VmUnavailableError: not now."""
+        self._launching: dict[str, trio.Event] = {}
+        """VMs whose QEMU is being launched and is not yet in :attr:`guests`; set when that is over."""
         self._only_disks: set[str] = set()
         """Machines whose QEMU has no guest that runs."""
 
@@ -84,7 +87,7 @@ class Power:
         found = await self._hypervisor.find()
         for id, process in found.items():
             machine = self._inventory.machines.get(id)
-            ours = self._hypervisor.is_ours(process)
+            ours = await self._hypervisor.is_ours(process)
             # What moves between two nodes of one host has a QEMU at each: the other's is not to be ended.
             moves = machine and machine.move and machine.move.state != "arrived"
             if machine is not None and (ours or (machine.on_node_loss == "wait" and not moves)):
@@ -162,14 +165,21 @@ class Power:
     async def _start(
         self, machine: Machine, *, incoming: bool = False, paused: bool = False
     ) -> Guest:
-        guest = await self._hypervisor.start(
-            machine,
-            self._inventory.images,
-            incoming=incoming,
-            paused=paused,
-            deadline=self.deadline(machine.id, machine.name),
-        )
-        self._attend(guest)
+        if machine.id in self._launching or machine.id in self.guests:
+            raise VmConflictError(f"{machine.name} is already being started")
+        launched = self._launching[machine.id] = trio.Event()
+        try:
+            guest = await self._hypervisor.start(
+                machine,
+                self._inventory.images,
+                incoming=incoming,
+                paused=paused,
+                deadline=self.deadline(machine.id, machine.name),
+            )
+            self._attend(guest)
+        finally:
+            del self._launching[machine.id]
+            launched.set()
         await guest.reached(START_DEADLINE)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.failure, machine.id)
@@ -280,7 +290,7 @@ class Power:
 
         Raises VmUnresponsiveError: the guest did not shut down in time; it runs on.
         """
-        guest = self.guests.get(machine.id)
+        guest = await self._guest_to_stop(machine)
         if guest is None:
             return
         if not force:
@@ -296,6 +306,26 @@ class Power:
         else:
             await guest.end()
         await guest.settled.wait()
+
+    async def _guest_to_stop(self, machine: Machine) -> Guest | None:
+        """Asks the host too, so that no stop is reported while QEMU runs: a start that was cancelled may
+        have left one that nobody attends."""
+        while True:
+            if launched := self._launching.get(machine.id):
+                await launched.wait()
+                continue
+            if guest := self.guests.get(machine.id):
+                return guest
+            process = await self._hypervisor.find_own(machine.id)
+            if machine.id in self._launching or machine.id in self.guests:
+                continue
+            if process is None:
+                return None
+            guest = self._hypervisor.adopt(machine, process)
+            self._attend(guest)
+            with contextlib.suppress(VmUnresponsiveError):
+                await guest.reached(BEAT_DEADLINE)
+            return guest
 
 
 def check_here(machine: Machine) -> None:
