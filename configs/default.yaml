@@ -643,6 +643,13 @@ orchestration:
   # started all the same.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ready_timeout: 120.0
+  # Seconds that a guest has to shut down when its host does; then it is powered off.
+  # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
+  shutdown_timeout: 120.0
+  # Seconds without a successful migration after which the drain before a host shutdown stops
+  # retrying.
+  # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
+  drain_retry_timeout: 180.0
   # Seconds until a machine that ended by itself is started again; doubled each time up to five
   # minutes.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.

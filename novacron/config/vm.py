@@ -69,6 +69,14 @@ class OrchestrationSettings(Section):
         120.0,
         description="Seconds that machines are waited for by those to be started after them; then these are started all the same.",
     )
+    shutdown_timeout: Seconds = Field(
+        120.0,
+        description="Seconds that a guest has to shut down when its host does; then it is powered off.",
+    )
+    drain_retry_timeout: Seconds = Field(
+        180.0,
+        description="Seconds without a successful migration after which the drain before a host shutdown stops retrying.",
+    )
     restart_delay: Seconds = Field(
         1.0,
         description="Seconds until a machine that ended by itself is started again; doubled each time up to five minutes.",

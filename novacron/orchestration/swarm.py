@@ -55,7 +55,7 @@ class Swarm:
         known = (self.host, self.neighbours, self.forwarder)
         self.scheduler = Scheduler(parts, *known, peers, settings.fill_to)
         self.rebalancer = Rebalancer(parts, *known, settings.fill_to)
-        self.drains = Drains(parts, self.host, self.neighbours, peers, settings.fill_to)
+        self.drains = Drains(parts, self.host, self.neighbours, peers, settings)
         self.replication = Replication(
             parts, self.host, self.neighbours, peers, self.scheduler.fetcher
         )

@@ -10,6 +10,7 @@ import pytest
 
 UNIT = Path(__file__).parents[2] / "configs" / "systemd" / "novacron.service"
 DRAIN = UNIT.with_name("novacron-drain.service")
+GUESTS = DRAIN.with_name("novacron-guests.service")
 LAUNCHER = UNIT.with_name("novacron-launcher.service")
 
 
@@ -115,7 +116,7 @@ def test_the_node_asks_the_launcher_where_it_listens_and_is_heard() -> None:
     assert name == "NOVACRON_VM__LAUNCHER"
     assert command[-1] == path
     program = "/opt/novacron/lib/python3*/site-packages/novacron/vm/novacron-launcher"
-    assert command[-5:-1] == [program, "serve", "--allow", settings()["User"][0]]
+    assert command[-5:-1] == [program, "supervise", "--allow", settings()["User"][0]]
     # The files of machines are both users' by the group.
     assert settings(LAUNCHER)["Group"] == settings()["Group"]
     assert settings()["StateDirectoryMode"] == ["0710"]
@@ -130,11 +131,27 @@ def test_the_drain_ends_before_the_node_and_is_not_restarted_with_it() -> None:
     assert DRAIN.name in settings()["Wants"][0].split()
 
 
+def test_guests_shut_down_after_the_node_and_before_what_they_need() -> None:
+    result = analyze("verify", "--man=no", str(GUESTS))
+    assert (result.returncode, result.stderr) == (0, "")
+    found = settings(GUESTS)
+    assert found["Before"] == [UNIT.name]
+    assert {LAUNCHER.name, "network.target", "remote-fs.target"} <= set(found["After"][0].split())
+    assert not found.keys() & {"PartOf", "Requires", "BindsTo"}
+    assert GUESTS.name in settings()["Wants"][0].split()
+    assert found["Environment"][0] in settings()["Environment"]
+
+
 @pytest.mark.parametrize("system", ["running", "degraded", "stopping"])
-def test_only_a_host_that_shuts_down_is_drained(tmp_path: Path, system: str) -> None:
+@pytest.mark.parametrize(
+    ("path", "action"), [(DRAIN, "drain --for-shutdown"), (GUESTS, "stop-guests")]
+)
+def test_only_a_host_that_shuts_down_loses_its_guests(
+    tmp_path: Path, system: str, path: Path, action: str
+) -> None:
     for name, text in (("systemctl", f"echo {system}"), ("setpriv", 'echo "$@"')):
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
-    command = shlex.split(settings(DRAIN)["ExecStop"][0].replace("$$", "$"))
+    command = shlex.split(settings(path)["ExecStop"][0].replace("$$", "$"))
     said = subprocess.check_output(command, env={"PATH": str(tmp_path)}, text=True)
-    assert ("novacron node drain --for-shutdown" in said) == (system == "stopping")
+    assert (f"novacron node {action}" in said) == (system == "stopping")

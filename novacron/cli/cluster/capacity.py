@@ -15,6 +15,7 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import client_for
+from novacron.cli.cluster import stop_guests
 from novacron.cli.output.progress import size, span
 from novacron.cli.output.tables import as_json, cell, pairs, print_answer, table
 from novacron.cli.stored import Subparsers
@@ -122,6 +123,7 @@ def register(subparsers: Subparsers) -> None:
     remove.add_argument("node", metavar="NODE", help="its name or id")
     add_quiet_option(remove)
     add_shared_options(actions, passed_on=False)
+    stop_guests.register(actions)
 
 
 def _add_node(parser: argparse.ArgumentParser) -> None:

@@ -65,6 +65,8 @@ class Agent:
         self._settings = settings
         self.settled: Callable[[str], Awaitable[None]] = _at_once
         """Returns once it is known whether the machine of that id is this node's."""
+        self._interrupted: set[str] = set()
+        """VMs that ran before the reboot and on which a task was working, such as the drain's migration."""
         self._full: dict[str, tuple[float, int]] = {}
         """Machine id to when it last ran out of space, and how often it has."""
 
@@ -94,7 +96,12 @@ class Agent:
             )
         found = []
         for machine in list(self._inventory.machines.values()):
-            if machine.id in self._power.guests or self._tasks.busy(machine.id):
+            if machine.id in self._power.guests:
+                continue
+            if self._tasks.busy(machine.id):
+                if rebooted and machine.wanted == "running" and machine.autostart != "never":
+                    self._interrupted.add(machine.id)
+                    found.append(machine)
                 continue
             if rebooted:
                 wanted = machine.autostart == "always" or (
@@ -124,6 +131,11 @@ class Agent:
         async def start(machine: Machine) -> None:
             try:
                 await self._wait_for(machine, ready)
+                if machine.id in self._interrupted:
+                    after_task = await self._after_task(machine.id)
+                    if after_task is None or after_task.wanted != "running":
+                        return
+                    machine = after_task
                 await self.settled(machine.id)
                 async with slots:
                     if (
@@ -148,6 +160,13 @@ class Agent:
         async with trio.open_nursery() as nursery:
             for machine in machines:
                 nursery.start_soon(start, machine)
+
+    async def _after_task(self, id: str) -> Machine | None:
+        """The VM once its task is rolled back or finished, which may have stopped, moved or deleted it."""
+        while True:
+            if not self._tasks.busy(id):
+                return self._inventory.machines.get(id)
+            await trio.sleep(READY_LOOK)
 
     async def _wait_for(self, machine: Machine, ready: dict[str, trio.Event]) -> None:
         """A circle, or one that never gets ready, ends with the time-out: it is started all the same."""

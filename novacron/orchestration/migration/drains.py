@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError
+from novacron.config.schema import OrchestrationSettings
+from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.migration.timetable import Timetable, far_nodes
@@ -19,6 +21,7 @@ from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.orchestration.scheduler.candidates import fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
 from novacron.orchestration.tasks.queue import Running, Task
+from novacron.record import Record
 from novacron.vm.description import Machine
 from novacron.vm.errors import VmConflictError, VmError
 
@@ -31,11 +34,26 @@ SHUTDOWN: Final = "its host shuts down; this ends when the node starts again"
 """The reason by which a node knows the cordon that is its own to end."""
 REUNION: Final = 60.0
 """Seconds that a node waits for all others after its start, before it asks those that are there."""
+FIRST_RETRY_SECONDS: Final = 1.0
+LONGEST_RETRY_SECONDS: Final = 15.0
+
+
+class _Placement(Record):
+    node: Node | None
+    why: str
+    """What speaks against the node, or why there is none."""
+    may_change: bool = False
+    """Whether a node that gave no answer might take the VM."""
 
 
 class Drains:
     def __init__(
-        self, parts: Parts, own: OwnHost, neighbours: Neighbours, peers: Peers, fill_to: float
+        self,
+        parts: Parts,
+        own: OwnHost,
+        neighbours: Neighbours,
+        peers: Peers,
+        settings: OrchestrationSettings,
     ) -> None:
         self._own = own
         self._inventory = parts.inventory
@@ -45,7 +63,8 @@ class Drains:
         self._migration = parts.migration
         self._neighbours = neighbours
         self._peers = peers
-        self._fill_to = fill_to
+        self._fill_to = settings.fill_to
+        self._retry_seconds = settings.drain_retry_timeout
         self._shuts_down = False
         tasks = self._tasks = parts.tasks
         tasks.handle("node.drain", self._drain, idle=True)
@@ -111,7 +130,7 @@ class Drains:
         times = Timetable(self._peers, self._migration)
         others = await self._others(wanted.to)
         for machine in self._machines(for_shutdown=wanted.for_shutdown):
-            node, why = await self._place(machine, others)
+            node, why, _ = await self._place(machine, others)
             moves.append({"vm": machine.name, "node": node.name if node else None, "why": why})
             moves[-1] |= await times.of(machine.id, node)
         return {"moves": moves}
@@ -120,24 +139,54 @@ class Drains:
 
     async def _drain(self, running: Running) -> None:
         arguments = running.task.arguments
-        machines = self._machines(for_shutdown=arguments.get("for_shutdown", False))
-        moved, stayed = [], {}
-        for number, machine in enumerate(machines):
-            running.progress(f"moving {machine.name}", number, len(machines), "machines")
-            node, why = await self._place(machine, await self._others(arguments["to"]))
-            if node is not None:
-                why = await self._move(machine, node, running.task.caller)
-            if why:
+        for_shutdown = arguments.get("for_shutdown", False)
+        pending = self._machines(for_shutdown=for_shutdown)
+        total = len(pending)
+        moved: list[str] = []
+        stayed: dict[str, str] = {}
+        last_success, pause_seconds = trio.current_time(), FIRST_RETRY_SECONDS
+        while pending:
+            again = set()
+            for machine in pending:
+                stayed.pop(machine.name, None)
+                running.progress(f"moving {machine.name}", len(moved), total, "machines")
+                why, may_change = await self._evacuate(machine, running.task)
+                if not why:
+                    moved.append(machine.name)
+                    last_success = trio.current_time()
+                    continue
                 stayed[machine.name] = why
-            else:
-                moved.append(machine.name)
+                if may_change:
+                    again.add(machine.id)
+            # An operator can drain again; a host that shuts down has this one chance.
+            if (
+                not (for_shutdown and again)
+                or trio.current_time() - last_success >= self._retry_seconds
+            ):
+                break
+            log.warning("the drain will retry: %s", _reasons(stayed))
+            running.progress("waiting to retry", len(moved), total, "machines")
+            await trio.sleep(pause_seconds)
+            pause_seconds = min(LONGEST_RETRY_SECONDS, 2 * pause_seconds)
+            pending = [one for one in self._machines(for_shutdown=True) if one.id in again]
         if stayed:
             raise VmError(
-                f"{len(stayed)} of {len(machines)} virtual machines are still on this node",
-                why="; ".join(f"{name}: {why}" for name, why in stayed.items()),
-                remedy="mend that and drain again, or shut them down and delete or export them",
+                f"{len(stayed)} of {total} virtual machines are still on this node",
+                why=_reasons(stayed),
+                remedy="none is needed: they shut down with the host and start again with it"
+                if for_shutdown
+                else "mend that and drain again, or shut them down and delete or export them",
             )
         await running.commit(result={"moved": moved})
+
+    async def _evacuate(self, machine: Machine, drain: Task) -> tuple[str, bool]:
+        """Why *machine* stayed here, empty where it is gone; and whether another attempt might succeed."""
+        node, why, may_change = await self._place(
+            machine, await self._others(drain.arguments["to"])
+        )
+        if node is None:
+            return why, may_change
+        return await self._move(machine, node, drain.caller), True
 
     async def _move(self, machine: Machine, node: Node, caller: str) -> str:
         """Why *machine* stayed here; empty where it is gone."""
@@ -171,7 +220,7 @@ class Drains:
             key=lambda one: (one.id not in self._power.guests, one.name.lower()),
         )
 
-    async def _place(self, machine: Machine, fleet: Fleet) -> tuple[Node | None, str]:
+    async def _place(self, machine: Machine, fleet: Fleet) -> _Placement:
         """The best node that takes *machine*, which is there from now on, and what speaks against it; or why
         none does."""
         own = await self._own.status()
@@ -185,6 +234,7 @@ class Drains:
             decision = fleet.decide(need._replace(apart=False))
             beside = "beside a machine that it is to be apart from: no other node will do"
         refusals = []
+        may_change = any(one.state == "silent" for one in self._neighbours.known())
         ids = [one.host.id for one in decision.candidates]
         far = await far_nodes(self._peers, ids, machine.memory_bytes)
         for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
@@ -193,12 +243,13 @@ class Drains:
                 await self._migration.plan(MigrateVm(vm=machine.id, to=host.id))
             except NovaCronError as exc:
                 refusals.append(f"{host.name}: {exc}")
+                may_change |= exc.retryable or isinstance(exc, NetworkError)
                 continue
             fleet.put(need, fleet.index(host.id))
-            return Node(host.id, host.name), beside
+            return _Placement(Node(host.id, host.name), beside)
         names = {host.id: host.name for host in fleet.hosts}
         refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
-        return None, "; ".join(refusals) or "there is no other node"
+        return _Placement(None, "; ".join(refusals) or "there is no other node", may_change)
 
     async def _others(self, to: str | None) -> Fleet:
         """The hosts that machines may go to."""
@@ -259,3 +310,7 @@ class Drains:
             else:
                 stayed.append(f"{machine.name}: see `novacron task list` there")
         return {"left": left, "stayed": stayed}
+
+
+def _reasons(stayed: Mapping[str, str]) -> str:
+    return "; ".join(f"{name}: {why}" for name, why in stayed.items())

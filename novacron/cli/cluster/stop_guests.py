@@ -1,0 +1,66 @@
+"""``novacron node stop-guests``: the last step of a host shutdown, which needs no running node."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from typing import TYPE_CHECKING
+
+from novacron.cli.output.tables import as_json, cell
+from novacron.cli.stored import StoredNode, Subparsers, add_action
+from novacron.cli.task_progress import FAILED
+
+if TYPE_CHECKING:
+    from novacron.orchestration.machines.host_shutdown import Outcome
+
+
+def register(actions: Subparsers) -> None:
+    """Add the action to ``node``."""
+    add_action(
+        actions,
+        "stop-guests",
+        "shut down all guests before the host powers off",
+        "Shut down the guests of this host, in parallel and in reverse order of --after. The node must be\n"
+        "stopped. A guest that is still running after orchestration.shutdown_timeout is powered off. When\n"
+        "the node starts again, --autostart decides as after a reboot. Under systemd,\n"
+        "novacron-guests.service runs this at every shutdown.",
+        [("novacron node stop-guests", "in a shutdown script, after `novacron stop`")],
+        {"1": "a guest did not shut down cleanly, or the node is running"},
+    ).set_defaults(run=stop_guests)
+
+
+def stop_guests(args: argparse.Namespace) -> int:
+    import trio
+
+    from novacron.lock import DataDirectoryBusyError, DataDirectoryLock, DataDirectoryUnusableError
+    from novacron.orchestration.machines.host_shutdown import shut_down_guests
+
+    node = StoredNode(args, change=True)
+    outcomes: list[Outcome] = []
+
+    def report(outcome: Outcome) -> None:
+        outcomes.append(outcome)
+        if not args.json:
+            why = f": {cell(outcome.why)}" if outcome.why else ""
+            # At once, for the journal: systemd may end this command before the last guest is down.
+            print(f"{cell(outcome.name)} {outcome.result.replace('_', ' ')}{why}", flush=True)
+
+    with contextlib.ExitStack() as held:
+        try:
+            held.callback(DataDirectoryLock(node.directory, "stop-guests").release)
+        except DataDirectoryBusyError as exc:
+            raise DataDirectoryBusyError(
+                "cannot shut down the guests",
+                why="the node is running",
+                remedy="stop it first (novacron stop), or shut down single VMs with `novacron vm stop`",
+            ) from exc
+        except DataDirectoryUnusableError:
+            # A full or read-only disk runs no node either, and the guests still need their shutdown.
+            pass
+        settings = node.settings
+        trio.run(shut_down_guests, settings.vm, settings.orchestration, node.directory, report)
+    if args.json:
+        print(as_json({"vms": [outcome._asdict() for outcome in outcomes]}))
+    elif not outcomes:
+        print("no VM is running")
+    return 0 if all(outcome.result == "shut_down" for outcome in outcomes) else FAILED

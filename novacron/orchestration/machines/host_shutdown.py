@@ -1,0 +1,183 @@
+"""Shuts the guests down before their host powers off.
+
+This runs after the node has stopped, so it works the same when the node has crashed or hung, and nothing
+restarts a guest or migrates one here meanwhile. The records keep saying which VMs should run, which is
+what brings them back at boot.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, Literal
+
+import trio
+
+from novacron.config.schema import OrchestrationSettings, VmSettings
+from novacron.data_directory import DataDirectory
+from novacron.database.host_records import HostRecords, Remove
+from novacron.errors import DatabaseError
+from novacron.record import Record
+from novacron.vm.description import Machine
+from novacron.vm.errors import VmError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import processes
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.vm")
+
+TOTAL_SECONDS: Final = 420.0
+"""For all guests together: within TimeoutStopSec= of novacron-guests.service, and within the ten minutes
+for which a stopped node keeps its fail-over VMs."""
+PRESS_INTERVAL_SECONDS: Final = 5.0
+"""Between two presses of the power button: a guest that is still booting misses the first."""
+EXIT_SECONDS: Final = 10.0
+"""For QEMU to flush its disks and exit, and again for a killed one to be gone."""
+
+
+class Outcome(Record):
+    """How one VM ended."""
+
+    name: str
+    result: Literal["shut_down", "powered_off", "still_running"]
+    why: str = ""
+    """Why it did not shut down cleanly."""
+
+
+async def shut_down_guests(
+    vm_settings: VmSettings,
+    settings: OrchestrationSettings,
+    data: DataDirectory,
+    report: Callable[[Outcome], None],
+) -> None:
+    """End every QEMU of the node in *data*, which must not be running. *report* is called as each ends."""
+    hypervisor = Hypervisor(vm_settings, data, Pools(vm_settings, data), lambda guest: None)
+    machines = await _read_records(data)
+    guests = {
+        id: hypervisor.adopt(machines.get(id) or _unrecorded(id), process)
+        for id, process in (await hypervisor.find()).items()
+        if await hypervisor.is_ours(process)
+    }
+    first = dependents(machines.values())
+    done = {id: trio.Event() for id in guests}
+    timeout_seconds = settings.shutdown_timeout
+
+    async def shut_down(guest: Guest) -> None:
+        # However long the chain before it, each guest gets its full time.
+        with trio.move_on_after(max(0.0, TOTAL_SECONDS - timeout_seconds)):
+            for id in first.get(guest.id, set()) & done.keys():
+                await done[id].wait()
+        why = await _ask(guest, machines.get(guest.id), timeout_seconds)
+        if why:
+            await _power_off(guest)
+        elif not await _ended_cleanly(guest, hypervisor):
+            why = "QEMU ended before the guest had shut down"
+        if not guest.ended.is_set():
+            why = f"{why}, and QEMU, process {guest.process.pid}, cannot be killed"
+            report(Outcome(guest.name, "still_running", why))
+        else:
+            report(Outcome(guest.name, "powered_off" if why else "shut_down", why))
+        done[guest.id].set()
+
+    async with trio.open_nursery() as nursery:
+        for guest in guests.values():
+            nursery.start_soon(guest.attend)
+            nursery.start_soon(shut_down, guest)
+        for event in done.values():
+            await event.wait()
+        nursery.cancel_scope.cancel()
+
+
+def dependents(machines: Collection[Machine]) -> dict[str, set[str]]:
+    """For each VM's id, the ids of those that shut down before it: the VMs that start after it, directly or
+    through others. VMs whose ``after`` forms a cycle do not wait for each other."""
+    by_name = {machine.name: machine for machine in machines}
+    needs: dict[str, set[str]] = {}
+    for machine in machines:
+        found = needs[machine.id] = set()
+        names = list(machine.after)
+        while names:
+            other = by_name.get(names.pop())
+            if other is not None and other.id not in found:
+                found.add(other.id)
+                names += other.after
+    return {id: {other for other in needs if id in needs[other]} - needs[id] for id in needs}
+
+
+async def _read_records(data: DataDirectory) -> Mapping[str, Machine]:
+    """The VMs by id. A full or failing disk costs the order, not the clean shutdown."""
+    records = HostRecords(data.root / "vm" / "state.db", data)
+    machines: list[Machine] = []
+    try:
+        for notice in await records.open():
+            log.warning(notice)
+        machines = [Machine.model_validate_json(body) for body in await records.load("machine")]
+        # The next start of the node counts as a boot even if the kernel stays, as in a soft reboot.
+        await records.apply(Remove("host_boot", "host"))
+    except DatabaseError as exc:
+        log.warning("guests may shut down in any order: %s", exc)
+    finally:
+        await records.close()
+    return {machine.id: machine for machine in machines}
+
+
+def _unrecorded(id: str) -> Machine:
+    return Machine(id=id, name=id, memory_bytes=0)
+
+
+async def _ask(guest: Guest, machine: Machine | None, timeout_seconds: float) -> str:
+    """Press the power button until QEMU ends; returns why it did not, or nothing."""
+    if machine is not None and machine.move is not None and machine.move.state != "arrived":
+        return f"the VM is being migrated and may be running on {machine.move.node_name}"
+    with trio.move_on_after(timeout_seconds):
+        while not guest.ended.is_set():
+            if processes.is_frozen(guest.process.pid):
+                return "QEMU is frozen, as a fail-over VM is once another node may have taken over"
+            with contextlib.suppress(VmError):
+                await guest.reached(PRESS_INTERVAL_SECONDS)
+                if why := await _press_power_button(guest, may_resume=machine is not None):
+                    return why
+            with trio.move_on_after(PRESS_INTERVAL_SECONDS):
+                await guest.ended.wait()
+    return (
+        "" if guest.ended.is_set() else f"the guest did not shut down within {timeout_seconds:g} s"
+    )
+
+
+async def _ended_cleanly(guest: Guest, hypervisor: Hypervisor) -> bool:
+    if guest.shut_down or guest.panicked:
+        return not guest.panicked
+    # QEMU's exit can overtake its last event.
+    with trio.move_on_after(EXIT_SECONDS), contextlib.suppress(VmError):
+        return await hypervisor.how_it_ended(guest.id) == "exit 0"
+    return False
+
+
+async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
+    """Returns why the guest cannot react to it, or nothing. Raises VmError."""
+    status = (await guest.execute("query-status"))["status"]
+    if status in ("prelaunch", "inmigrate"):
+        return "the guest had not started"
+    if status != "running":
+        if not may_resume:
+            return "the VM is paused and not on record, so it may be running on another node"
+        # A migration or snapshot that the node's stop interrupted keeps the guest from resuming.
+        await guest.execute("migrate_cancel")
+        await guest.resume()
+    await guest.ask_to_shut_down()
+    return ""
+
+
+async def _power_off(guest: Guest) -> None:
+    """Unlike :meth:`Guest.end` this never thaws QEMU: a fenced VM must not write again."""
+    if not processes.is_frozen(guest.process.pid):
+        with trio.move_on_after(EXIT_SECONDS):
+            with contextlib.suppress(VmError):
+                await guest.reached(EXIT_SECONDS)
+                await guest.execute("quit")
+            await guest.ended.wait()
+    await guest.kill()
+    with trio.move_on_after(EXIT_SECONDS):
+        await guest.ended.wait()
