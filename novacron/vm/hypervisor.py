@@ -29,7 +29,7 @@ from novacron.vm.qemu.processes import Process
 from novacron.vm.storage.pools import Pools
 
 START_DEADLINE = 30.0
-"""Seconds until a started QEMU answers; it takes a twentieth of one on an idle host."""
+"""Seconds that a started QEMU may do nothing before it answers."""
 
 
 HARDWARE = "hardware.json"
@@ -267,6 +267,7 @@ class Hypervisor:
             self._on_change,
             partial(self._launcher.kill, process=process),
             bridged=any(nic.kind == "bridge" for nic in machine.nics),
+            memory_bytes=machine.memory_bytes,
         )
 
     def path(self, disk: Disk) -> Path:

@@ -180,7 +180,7 @@ class Power:
         finally:
             del self._launching[machine.id]
             launched.set()
-        await guest.reached(START_DEADLINE)
+        await guest.started(START_DEADLINE)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.failure, machine.id)
             check_forwarding(machine, why)

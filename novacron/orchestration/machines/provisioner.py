@@ -15,6 +15,7 @@ from novacron.orchestration.tasks.queue import Running, Task, Tasks
 from novacron.vm.cloud_init.seed import seed_files, write_seed
 from novacron.vm.description import Machine
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.bridge import check_bridge
 from novacron.vm.qemu.installation import firmware
 from novacron.vm.storage import volumes
@@ -66,7 +67,7 @@ class Provisioner:
             {"machine": machine.model_dump(mode="json"), "start": start},
             caller=caller,
             holds=[machine.id],
-            deadline=CREATE_DEADLINE,
+            deadline=scaled_seconds(CREATE_DEADLINE, machine.memory_bytes),
         )
 
     async def delete(self, machine: Machine, *, caller: str) -> Task:

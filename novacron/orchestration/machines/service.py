@@ -44,11 +44,13 @@ from novacron.vm.errors import (
     VmUnavailableError,
 )
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import CONSOLE, CONSOLE_LOG, SCREEN
-from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.guest import LONGEST_START_SECONDS, Guest
 from novacron.vm.storage.pools import Pools
 
-START_DEADLINE = 120.0
+START_DEADLINE = LONGEST_START_SECONDS + 120.0
+"""Seconds for the task, with its time in the queue; more for a large guest."""
 """Seconds that a start may take in all, its wait for its turn included."""
 
 
@@ -267,7 +269,8 @@ class Machines:
         machine = self._inventory.machine(wanted.vm)
         if machine.id in self._power.guests:
             raise VmConflictError(f"{machine.name} runs already")
-        return await self._submit("vm.start", machine, caller, START_DEADLINE)
+        deadline = scaled_seconds(START_DEADLINE, machine.memory_bytes)
+        return await self._submit("vm.start", machine, caller, deadline)
 
     async def stop(self, wanted: StopVm, caller: str) -> Task:
         machine = self._inventory.machine(wanted.vm)

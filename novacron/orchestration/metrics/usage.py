@@ -117,7 +117,7 @@ class Usage:
             self._history.add(guest.id, "memory_bytes", resident, time.time())
         _restarts.set(self._power.restarts.get(guest.id, 0), guest.name)
         with contextlib.suppress(VmError):
-            blocks = await guest.execute("query-blockstats")
+            blocks = await guest.execute("query-blockstats", wait_while_busy=False)
             self._count(_read, guest, "read", sum(one["stats"]["rd_bytes"] for one in blocks))
             self._count(_written, guest, "written", sum(one["stats"]["wr_bytes"] for one in blocks))
         with contextlib.suppress(VmError):

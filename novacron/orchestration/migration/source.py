@@ -39,6 +39,7 @@ from novacron.vm.live import live_layers, migration, mirroring
 from novacron.vm.live.migration import Rounds, Terms
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu import command_line
+from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import image_index
@@ -47,7 +48,10 @@ from novacron.vm.storage.layers import backing_name
 from novacron.vm.storage.pools import Pools
 
 SHUT_DOWN = 120.0
-"""Seconds that a guest has to shut down before it moves offline."""
+"""Seconds that a guest has to shut down before it moves offline; more for a large one."""
+PREPARE_SECONDS = 3600.0
+"""For the destination to create disks and start QEMU. It has deadlines of its own, and is asked each second
+whether it is still there."""
 CACHE_SHARE = 0.5
 """The share of free memory that may cache sent pages, so that changes travel as differences."""
 LOST = 20.0
@@ -283,7 +287,9 @@ class MigrationSource:
         await running.undo_with("stay", **undo, stopped=stopped)
         if arguments["offline"] and not stopped:
             running.progress("waiting for the guest to shut down")
-            await self._power.stop(machine, force=False, within=SHUT_DOWN)
+            await self._power.stop(
+                machine, force=False, within=scaled_seconds(SHUT_DOWN, machine.memory_bytes)
+            )
             stopped = True
             await running.undo_with("stay", **undo, stopped=stopped)
         offer = await self._offer(machine, self._power.guests.get(machine.id), move.id)
@@ -297,7 +303,8 @@ class MigrationSource:
         await send_kept(self._peers, node.id, move.id, self._pools, files, running)
         running.progress(f"{node.name} prepares")
         indexed = await trio.to_thread.run_sync(self._indexed, offer)
-        answer = await self._peers.ask(node.id, "vm.prepare", asked | {"images": list(indexed)})
+        prepare = asked | {"images": list(indexed)}
+        answer = await self._peers.ask(node.id, "vm.prepare", prepare, within=PREPARE_SECONDS)
         indexes = [indexed[id] for id in answer.get("images", ())]
         guest = self._power.guests.get(machine.id)
         if guest is None and not stopped:

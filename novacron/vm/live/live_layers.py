@@ -24,7 +24,7 @@ JOB = "merge"
 LOOK = 0.05
 """Seconds between two looks at what QEMU is doing."""
 SLOW = 60.0
-"""Seconds for commands that wait until a disk has written what it was given."""
+"""Seconds that QEMU may do nothing during a command that waits for a disk."""
 MARK = "held"
 
 

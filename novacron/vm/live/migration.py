@@ -38,6 +38,9 @@ PATIENCE = 3
 """Rounds without gain in which it loses all that, before it is left where it is."""
 LONGEST = 30
 """The same where QEMU does not come to take that much."""
+STALL_SECONDS = 120.0
+"""How long a silent QEMU may do nothing. It holds up its monitor while it waits for room in its socket,
+which a slow link makes once for each few MiB."""
 
 
 class Terms(Record):
@@ -59,6 +62,29 @@ class Rounds(Record):
     bytes_per_second: float
     slowed_percent: int
     """The share of its time that the guest loses to throttling."""
+
+
+class RoundCounter:
+    """Counts rounds by the bytes that were sent. Pure.
+
+    QEMU's ``dirty-sync-count`` does not count them: QEMU 10.0 also raises it every 5 s within a round. So
+    after the first one, a round is over only when as much was sent as was left at its beginning.
+    """
+
+    def __init__(self) -> None:
+        self._number = 0
+        self._syncs = 0
+        self._ends_at_bytes = 0
+
+    def count(self, memory: JsonObject) -> int:
+        """The current round, by the ``ram`` member of ``query-migrate``."""
+        syncs = memory["dirty-sync-count"]
+        # Guest memory, whatever it took on the wire: a page of zeroes takes a few bytes there.
+        sent_bytes = (memory["normal"] + memory["duplicate"]) * memory["page-size"]
+        if syncs > self._syncs and (self._number < 2 or sent_bytes >= self._ends_at_bytes):
+            self._number = max(self._number + 1, min(syncs, 2))
+            self._syncs, self._ends_at_bytes = syncs, sent_bytes + memory["remaining"]
+        return self._number
 
 
 class Convergence:
@@ -180,15 +206,16 @@ async def send(
     await guest.execute("migrate", {"uri": f"fd:{NAME}"})
     policy = Convergence(terms.downtime)
     backlog = Backlog()
+    counter = RoundCounter()
     while True:
         news = guest.news
-        found = await guest.execute("query-migrate")
+        found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found["status"] == "pre-switchover":
             return
         _check(guest, found)
         if memory := found.get("ram"):
             rounds = Rounds(
-                memory["dirty-sync-count"],
+                counter.count(memory),
                 memory["remaining"],
                 memory["total"],
                 memory["transferred"],
@@ -209,7 +236,7 @@ async def send(
 
 async def _allow(guest: Guest, downtime: float) -> None:
     limit = max(1, round(downtime * 1000))
-    await guest.execute("migrate-set-parameters", {"downtime-limit": limit})
+    await guest.execute("migrate-set-parameters", {"downtime-limit": limit}, within=STALL_SECONDS)
 
 
 async def _change(
@@ -233,7 +260,7 @@ async def _change(
             "cpu-throttle-increment": 25,
             "throttle-trigger-threshold": 50,
         }
-        await guest.execute("migrate-set-parameters", throttle)
+        await guest.execute("migrate-set-parameters", throttle, within=STALL_SECONDS)
 
 
 async def finish(guest: Guest) -> None:
@@ -241,7 +268,7 @@ async def finish(guest: Guest) -> None:
 
     Raises VmError: it has not.
     """
-    await guest.execute("migrate-continue", {"state": "pre-switchover"})
+    await guest.execute("migrate-continue", {"state": "pre-switchover"}, within=STALL_SECONDS)
     await until_done(guest)
 
 
@@ -249,7 +276,7 @@ async def until_done(guest: Guest) -> None:
     """Wait until QEMU, which sends or receives, says that all memory is there. Raises VmError."""
     while True:
         news = guest.news
-        found = await guest.execute("query-migrate")
+        found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found.get("status") == "completed":
             return
         _check(guest, found)

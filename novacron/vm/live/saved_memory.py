@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
 import trio
 
 from novacron.record import Record
-from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError
+from novacron.vm.live import memory_file
 from novacron.vm.live.live_layers import LOOK, SLOW, hold, let_go
+from novacron.vm.live.migration import STALL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.qemu_img import Progress
 
@@ -45,23 +49,40 @@ async def save(
       VmError: QEMU cannot; says why.
     """
     held = await hold(guest)
-    file = await trio.to_thread.run_sync(os.open, path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
-    try:
-        await guest.execute("getfd", {"fdname": NAME}, descriptor=file)
-        await _set(guest, stop_between=True)
-        await guest.execute("migrate", {"uri": f"fd:{NAME}"})
-        await _until(guest, "pre-switchover", held, progress)
-        await between()
-        await guest.execute("migrate-continue", {"state": "pre-switchover"})
-        await _until(guest, "completed", False, None)
-        if held:
-            await let_go(guest)
-        paused = trio.current_time() - guest.stopped_at if held else 0.0
-        await _set(guest, stop_between=False)
-        await trio.to_thread.run_sync(os.fsync, file)
-        return Saved(os.fstat(file).st_size, paused)
-    finally:
-        os.close(file)
+    with await trio.to_thread.run_sync(_create, path) as file:
+        async with memory_file.copying(guest, NAME, memory_file.to_file, file) as copy:
+            try:
+                await _set(guest, stop_between=True)
+                await guest.execute("migrate", {"uri": f"fd:{NAME}"})
+                await _until(guest, "pre-switchover", held, progress)
+                await between()
+                await guest.execute("migrate-continue", {"state": "pre-switchover"}, within=SLOW)
+                await _until(guest, "completed", False, None)
+            except VmError:
+                # QEMU knows only that its socket was closed.
+                _check_written(guest, copy.error)
+                raise
+            if held:
+                await let_go(guest)
+            paused = trio.current_time() - guest.stopped_at if held else 0.0
+            await _set(guest, stop_between=False)
+            await copy.done.wait()
+            _check_written(guest, copy.error)
+        return Saved(os.fstat(file.fileno()).st_size, paused)
+
+
+def _create(path: Path) -> BinaryIO:
+    return open(path, "xb", buffering=0, opener=partial(os.open, mode=0o600))
+
+
+def _check_written(guest: Guest, error: OSError | None) -> None:
+    if error is not None:
+        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        raise (VmCapacityError if full else VmError)(
+            f"cannot save the memory of {guest.name}",
+            why=error.strerror or str(error),
+            remedy="free space in its pool" if full else "check the disk of its pool",
+        ) from error
 
 
 async def _set(guest: Guest, *, stop_between: bool) -> None:
@@ -74,18 +95,13 @@ async def _set(guest: Guest, *, stop_between: bool) -> None:
 
 async def _until(guest: Guest, status: str, running: bool, progress: Progress | None) -> None:
     while True:
-        found = await guest.execute("query-migrate")
+        found = await guest.execute("query-migrate", within=STALL_SECONDS)
         memory = found.get("ram", {})
         if found["status"] == status:
             return
         if found["status"] in ("failed", "cancelled", "completed"):
             why = found.get("error-desc", found["status"])
-            full = "No space" in why or await trio.to_thread.run_sync(_is_full, guest.directory)
-            raise (VmCapacityError if full else VmError)(
-                f"cannot save the memory of {guest.name}",
-                why=why,
-                remedy="free space in its pool" if full else "",
-            )
+            raise VmError(f"cannot save the memory of {guest.name}", why=why)
         if running and memory.get("dirty-sync-count", 0) > ROUNDS:
             # It writes faster than the disk does.
             await guest.execute("stop", within=SLOW)
@@ -95,24 +111,17 @@ async def _until(guest: Guest, status: str, running: bool, progress: Progress | 
         await trio.sleep(LOOK if running and memory.get("dirty-sync-count", 0) < 2 else PAUSE_LOOK)
 
 
-def _is_full(path: Path) -> bool:
-    found = os.statvfs(path)
-    return found.f_bavail * found.f_frsize < MIB
-
-
 async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
     """Give a QEMU that waits for it the memory in *path*, and have the guest go on, at today's time.
 
     Raises VmUnavailableError: QEMU cannot use it and has ended. *failure* tells what it said.
     """
-    file = await trio.to_thread.run_sync(os.open, path, os.O_RDONLY)
+    copy = None
     try:
-        await guest.execute("getfd", {"fdname": NAME}, descriptor=file)
-        await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
-        while (found := await guest.execute("query-migrate")).get("status") != "completed":
-            if found.get("status") == "failed":
-                raise _useless(guest, found.get("error-desc", ""))
-            await trio.sleep(PAUSE_LOOK)
+        with await trio.to_thread.run_sync(lambda: path.open("rb", buffering=0)) as file:
+            async with memory_file.copying(guest, NAME, memory_file.from_file, file) as copy:
+                await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
+                await _until_loaded(guest)
         await guest.execute("cont", within=SLOW)
         with contextlib.suppress(VmError):
             # Else it goes on with the time of the snapshot. Not every guest has an agent.
@@ -120,11 +129,25 @@ async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
     except VmError as exc:
         with trio.move_on_after(1):
             await guest.settled.wait()
+        if copy is not None and copy.error is not None:
+            raise VmUnavailableError(
+                f"cannot read the saved memory of {guest.name}",
+                why=f"{path}: {copy.error.strerror}",
+                remedy="check the disk of its pool",
+            ) from exc
         if guest.ended.is_set():
             raise _useless(guest, await trio.to_thread.run_sync(failure)) from exc
         raise
-    finally:
-        os.close(file)
+
+
+async def _until_loaded(guest: Guest) -> None:
+    while True:
+        found = await guest.execute("query-migrate", within=STALL_SECONDS)
+        if found.get("status") == "completed":
+            return
+        if found.get("status") == "failed":
+            raise _useless(guest, found.get("error-desc", ""))
+        await trio.sleep(LOOK / 5)
 
 
 def _useless(guest: Guest, why: str) -> VmUnavailableError:

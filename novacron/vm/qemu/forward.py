@@ -81,7 +81,9 @@ async def _lines(guest: Guest) -> list[tuple[str, ...]]:
 
 
 async def _ask(guest: Guest, line: str) -> str:
-    answer: str = await guest.execute("human-monitor-command", {"command-line": line})
+    answer: str = await guest.execute(
+        "human-monitor-command", {"command-line": line}, wait_while_busy=False
+    )
     return answer
 
 

@@ -17,6 +17,8 @@ import trio
 from novacron.component import JsonObject
 from novacron.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.qemu.activity import wait_while_active
+from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.guest_agent import GuestAgent
@@ -29,9 +31,13 @@ BEAT = 5.0
 """Seconds between two questions to a QEMU that says nothing by itself."""
 BEAT_DEADLINE = 3.0
 QUIT_GRACE = 5.0
-"""Seconds QEMU has to write out what it holds and end, before it is killed."""
+"""Seconds that a QEMU which was told to quit may do nothing, before it is killed."""
+LONGEST_QUIT_SECONDS = 30.0
+"""For one that is still writing out what it holds; more for a large guest."""
+LONGEST_START_SECONDS = 300.0
+"""For a QEMU that is still opening its disks and mapping its memory; more for a large guest."""
 KILL_GRACE = 30.0
-"""Seconds a killed process may take to be gone: its memory is given back first."""
+"""Seconds a killed process may take to be gone: its memory is given back first. More for a large guest."""
 AGAIN = 0.05
 """Seconds before the first second try to reach a monitor; doubled up to a second."""
 
@@ -69,6 +75,7 @@ class Guest:
         kill: Callable[[str, int], Awaitable[None]],
         *,
         bridged: bool = False,
+        memory_bytes: int = 0,
     ) -> None:
         self.id = id
         self.name = name
@@ -101,6 +108,7 @@ class Guest:
         """QEMU's name of what a disk writes to, by which it tells of errors, to the disk's name."""
         self._on_change = on_change
         self._kill = kill
+        self._memory_bytes = memory_bytes
         self._monitor: Monitor | None = None
         self._reached = trio.Event()
         self.news = trio.Event()
@@ -260,17 +268,39 @@ class Guest:
             f"QEMU of {self.name} does not answer", why=f"it had {within:g} s"
         )
 
+    async def started(self, stall_seconds: float) -> None:
+        """As :meth:`reached`, for a QEMU that was just launched: it gets more time while it works."""
+        longest = scaled_seconds(LONGEST_START_SECONDS, self._memory_bytes)
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_cancel_after, self.ended, nursery.cancel_scope)
+            await wait_while_active(self._reached, self.process.pid, stall_seconds, longest)
+            nursery.cancel_scope.cancel()
+        if not (self._reached.is_set() or self.ended.is_set()):
+            raise VmUnresponsiveError(
+                f"QEMU of {self.name} does not answer",
+                why=f"it had {trio.current_time() - began:.0f} s",
+                remedy="look for a disk or a network file system that hangs",
+            )
+
     async def execute(
-        self, command: str, arguments: Mapping[str, Any] | None = None, **options: Any
+        self,
+        command: str,
+        arguments: Mapping[str, Any] | None = None,
+        *,
+        wait_while_busy: bool = True,
+        **options: Any,
     ) -> Any:
-        """See :meth:`Monitor.execute`."""
+        """See :meth:`Monitor.execute`. A busy QEMU is waited for, unless the caller has others to attend
+        to."""
         if self._monitor is None:
             raise VmUnresponsiveError(
                 f"cannot reach QEMU of {self.name}",
                 why=self.why or f"it is {self.state}",
                 remedy="`novacron vm stop --force` ends it",
             )
-        return await self._monitor.execute(command, arguments, **options)
+        pid = self.process.pid if wait_while_busy else None
+        return await self._monitor.execute(command, arguments, pid=pid, **options)
 
     async def port(self, port: int) -> trio.SocketStream:
         """A connection to a TCP port of the guest. Raises VmUnresponsiveError."""
@@ -292,7 +322,7 @@ class Guest:
         if self.state == "paused":
             # It could not hear.
             await self.resume()
-        await self.execute("system_powerdown")
+        await self.execute("system_powerdown", wait_while_busy=False)
         with contextlib.suppress(VmError):
             await self.agent.shut_down()
 
@@ -306,12 +336,12 @@ class Guest:
             await self._signal(signal.SIGCONT)
         if self._monitor is not None and not self.held:
             with contextlib.suppress(VmError):
-                await self.execute("quit", within=QUIT_GRACE)
-            with trio.move_on_after(QUIT_GRACE):
-                await self.ended.wait()
+                await self.execute("quit", within=QUIT_GRACE, wait_while_busy=False)
+            longest = scaled_seconds(LONGEST_QUIT_SECONDS, self._memory_bytes)
+            if await wait_while_active(self.ended, self.process.pid, QUIT_GRACE, longest):
                 return
         await self._signal(signal.SIGKILL)
-        with trio.move_on_after(KILL_GRACE):
+        with trio.move_on_after(scaled_seconds(KILL_GRACE, self._memory_bytes)):
             await self.ended.wait()
             return
         raise VmUnresponsiveError(

@@ -14,6 +14,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.qemu.activity import wait_while_active
 
 DEADLINE = 5.0
 """Seconds for one command. A QEMU that is well answers in milliseconds, on a busy host in tenths."""
@@ -88,8 +89,11 @@ class Monitor:
         *,
         within: float = DEADLINE,
         descriptor: int | None = None,
+        pid: int | None = None,
     ) -> Any:
         """Send *command* to QEMU and return its result. *descriptor* travels with it.
+
+        With QEMU's *pid*, the seconds of *within* count only while that process does nothing.
 
         Raises:
           QmpError: QEMU refused it.
@@ -101,14 +105,19 @@ class Monitor:
         if arguments:
             message["arguments"] = dict(arguments)
         reply = self._waiting[number] = _Reply()
+        began = trio.current_time()
         try:
             with trio.fail_after(within):
                 async with self._turn:
                     await self._send(json.dumps(message).encode() + b"\n", descriptor)
-                await reply.came.wait()
+                if pid is None:
+                    await reply.came.wait()
+            if pid is not None and not await wait_while_active(reply.came, pid, within):
+                raise trio.TooSlowError
         except trio.TooSlowError:
+            waited_seconds = within if pid is None else round(trio.current_time() - began)
             raise VmUnresponsiveError(
-                f"QEMU does not answer {command}", why=f"it had {within:g} s"
+                f"QEMU does not answer {command}", why=f"it had {waited_seconds:g} s"
             ) from None
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
             raise _gone(command) from exc

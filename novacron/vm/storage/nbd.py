@@ -30,6 +30,8 @@ LONGEST: Final = GIB
 """Bytes that one request may concern, where it carries none."""
 PATIENCE: Final = 120.0
 """Seconds for one request."""
+FLUSH_SECONDS: Final = 3600.0
+"""A flush waits for all that the page cache holds of the disk, which may be tens of GiB."""
 START_DEADLINE: Final = 30.0
 AGAIN: Final = 0.02
 
@@ -108,7 +110,7 @@ class Export:
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
         stream, found = self._stream, b""
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(FLUSH_SECONDS if command == _FLUSH else PATIENCE):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
             await stream.send_all(head + data)
             while True:

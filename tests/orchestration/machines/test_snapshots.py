@@ -1,5 +1,6 @@
 """Machines go back to what they were, in memory and on disk, and nothing that fails costs them either."""
 
+import errno
 import json
 import os
 import signal
@@ -18,7 +19,7 @@ from novacron.orchestration.requests import (
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.live import saved_memory
+from novacron.vm.live import memory_file, saved_memory
 from novacron.vm.storage import volumes
 from tests.orchestration.hosts import (
     MIB,
@@ -232,6 +233,32 @@ async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_nod
         await idle(parts)
         after = state(parts, "web")["pid"], parts.inventory.machine("web").disks, layers(parts)
         assert after == before
+
+
+async def test_a_pool_that_fills_up_or_cannot_be_read_is_named(host, monkeypatch):
+    to_file = memory_file.to_file
+
+    def to_full_disk(stream, file):
+        with open("/dev/full", "wb", buffering=0) as full:
+            to_file(stream, full)
+
+    def from_broken_disk(stream, file):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    async with host.running() as parts:
+        await create(parts, "web")
+        with monkeypatch.context() as patched:
+            patched.setattr(memory_file, "to_file", to_full_disk)
+            wanted = TakeSnapshot(vm="web", name="first")
+            error = await failure(parts, await parts.machines.snapshot(wanted, "test"))
+        assert error["code"] == "vm.capacity"
+        assert (snapshots(parts), state(parts, "web")["state"]) == ([], "running")
+        await take(parts, "first")
+        monkeypatch.setattr(memory_file, "from_file", from_broken_disk)
+        wanted = RestoreSnapshot(vm="web", snapshot="first")
+        error = await failure(parts, await parts.machines.restore(wanted, "test"))
+        assert error["code"] == "vm.unavailable"
+        assert os.strerror(errno.EIO) in error["why"]
 
 
 def die(host, kind, moment, **arguments):

@@ -4,6 +4,7 @@ import pytest
 
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.tasks.queue import ENDED
+from novacron.vm.qemu import qmp
 from tests.orchestration.hosts import MIB, boot, ended, shell
 
 pytestmark = pytest.mark.slow
@@ -23,4 +24,24 @@ async def test_it_is_slowed_down_until_it_has_moved(hosts):
             texts.add(view["progress"]["text"])
         await ended(a, task)
         assert any("slowed down by" in text for text in texts), texts
+        assert (await shell(b, "memory check")).startswith("good")
+
+
+async def test_a_switch_over_may_outlast_the_deadline_of_a_monitor_command(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await boot(a, memory_bytes=128 * MIB)
+        await shell(a, "memory fill 16 random")
+        source = a.power.guests[a.inventory.machine("web").id]
+        execute = source.execute
+
+        async def send_everything_at_the_end(command, arguments=None, **options):
+            if "downtime-limit" in (arguments or {}):
+                arguments = arguments | {"downtime-limit": 2_000_000}
+            return await execute(command, arguments, **options)
+
+        # QEMU then pauses the guest at once, and is silent until all is sent.
+        source.execute = send_everything_at_the_end
+        wanted = MigrateVm(vm="web", to="b", limit_bps=4 * MIB, max_downtime=60)
+        result = await ended(a, await a.migration.migrate(wanted, "test"))
+        assert result["sent_bytes"] > wanted.limit_bps * qmp.DEADLINE
         assert (await shell(b, "memory check")).startswith("good")

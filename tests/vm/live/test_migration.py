@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.live.migration import LONGEST, PATIENCE, Convergence, Rounds
+from novacron.vm.live.migration import LONGEST, PATIENCE, Convergence, RoundCounter, Rounds
 from novacron.vm.qemu.features import check_features
 
 
@@ -64,6 +64,38 @@ def test_short_rounds_say_nothing_of_the_link():
 def test_a_round_counts_once():
     policy = Convergence(0.3)
     assert [policy.look(rounds(4, 400)) for _ in range(20)] == [""] * 20
+
+
+def ram(syncs, sent_mib, remaining_mib):
+    """As query-migrate reports it; half of the pages were zeroes."""
+    pages = {"normal": sent_mib * 128, "duplicate": sent_mib * 128, "page-size": 4096}
+    return {"dirty-sync-count": syncs, "remaining": remaining_mib * 2**20, **pages}
+
+
+def test_syncs_by_the_timer_of_qemu_10_do_not_end_a_long_round():
+    counter, policy = RoundCounter(), Convergence(0.3)
+    first, second = 64 * 1024, 24 * 1024
+    assert counter.count(ram(1, 0, first)) == 1
+    # 1 Gbit/s, a sync every 5 s, and a guest that writes no more.
+    for syncs, sent in enumerate(range(0, second, 600), 2):
+        memory = ram(syncs, first + sent, second - sent)
+        number = counter.count(memory)
+        assert (number, policy.look(rounds(number, memory["remaining"]))) == (2, "")
+    assert counter.count(ram(50, first + second, 10)) == 3
+
+
+@pytest.mark.parametrize("syncs_per_round", [1, 8])
+def test_a_guest_that_writes_as_fast_as_the_link_is_given_up_however_often_qemu_syncs(
+    syncs_per_round,
+):
+    counter, policy = RoundCounter(), Convergence(0.3)
+    said = []
+    for step in range(20 * syncs_per_round):
+        memory = ram(2 + step, 4096 + step * 800 // syncs_per_round, 800)
+        number = counter.count(memory)
+        assert number == 2 + step // syncs_per_round
+        said.append(policy.look(rounds(number, memory["remaining"], 99 * policy.slowed)))
+    assert "give up" in said
 
 
 def test_features_that_are_missing_are_named():

@@ -1,0 +1,80 @@
+"""Tells a QEMU that is busy from one that hangs.
+
+QEMU's monitor is silent while QEMU sends a guest's last pages, flushes a disk or maps a large memory. How
+long that takes depends on the guest, the link and the disk, so no fixed deadline fits. The kernel shows
+to every user whether a thread still runs and wakes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from pathlib import Path
+
+import trio
+
+from novacron.record import Record
+
+SAMPLE_INTERVAL_SECONDS = 0.5
+DISK_STALL_SECONDS = 60.0
+"""How long a thread may wait for a disk or a CPU without waking once."""
+LONGEST_WAIT_SECONDS = 3600.0
+"""Ends the wait for a QEMU that is active and yet never gets done."""
+
+_UNRELATED_THREADS = (b"CPU ", b"ALL CPUs", b"kvm-")
+"""vCPUs and KVM's workers keep running while the rest of QEMU hangs."""
+
+
+class Activity(Record):
+    """QEMU's own threads at one moment."""
+
+    counter: int
+    """Changes whenever one of them runs."""
+    waiting: bool
+    """Whether one of them waits for a disk or a CPU, rather than sleeping or being stopped."""
+
+
+def sample(pid: int) -> Activity:
+    """Blocks: a VM may have hundreds of threads."""
+    counter, waiting = 0, False
+    try:
+        threads = os.listdir(f"/proc/{pid}/task")
+    except OSError:
+        threads = []
+    for thread in threads:
+        with contextlib.suppress(OSError, ValueError):  # it has just ended
+            directory = Path(f"/proc/{pid}/task/{thread}")
+            name, rest = (directory / "stat").read_bytes().partition(b"(")[2].rsplit(b")", 1)
+            if name.startswith(_UNRELATED_THREADS):
+                continue
+            fields = rest.split()
+            state, user_ticks, system_ticks = fields[0], fields[11], fields[12]
+            switches = re.findall(rb"ctxt_switches:\s*(\d+)", (directory / "status").read_bytes())
+            counter += sum(map(int, (user_ticks, system_ticks, *switches)))
+            waiting |= state in (b"R", b"D")
+    return Activity(counter, waiting)
+
+
+async def wait_while_active(
+    event: trio.Event,
+    pid: int,
+    stall_seconds: float,
+    longest_seconds: float = LONGEST_WAIT_SECONDS,
+) -> bool:
+    """Wait for *event*; False where the QEMU *pid* has done nothing for *stall_seconds*."""
+    before: Activity | None = None
+    active_at = trio.current_time()
+    with trio.move_on_after(max(longest_seconds, stall_seconds)):
+        while True:
+            with trio.move_on_after(min(SAMPLE_INTERVAL_SECONDS, stall_seconds)):
+                await event.wait()
+                return True
+            now = await trio.to_thread.run_sync(sample, pid)
+            if before is not None and now.counter != before.counter:
+                active_at = trio.current_time()
+            before = now
+            allowed = max(stall_seconds, DISK_STALL_SECONDS) if now.waiting else stall_seconds
+            if trio.current_time() - active_at >= allowed:
+                break
+    return event.is_set()

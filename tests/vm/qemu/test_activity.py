@@ -1,0 +1,54 @@
+"""A QEMU that is busy is waited for; one that hangs is not, whatever its vCPUs do."""
+
+import contextlib
+import signal
+import subprocess
+import sys
+
+import pytest
+import trio
+
+from novacron.vm.qemu.activity import sample, wait_while_active
+
+WORKER = """
+import pathlib, sys, threading, time
+def work():
+    pathlib.Path("/proc/thread-self/comm").write_text(sys.argv[1])
+    print(flush=True)
+    while True:
+        time.sleep(0.02)
+threading.Thread(target=work).start()
+"""
+
+
+@contextlib.contextmanager
+def process_with_active_thread(name):
+    with subprocess.Popen([sys.executable, "-c", WORKER, name], stdout=subprocess.PIPE) as process:
+        try:
+            process.stdout.readline()
+            yield process
+        finally:
+            process.kill()
+
+
+async def test_a_working_thread_extends_the_wait():
+    answered = trio.Event()
+
+    async def answer_late():
+        await trio.sleep(2.5)
+        answered.set()
+
+    with process_with_active_thread("live_migration") as process:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(answer_late)
+            assert await wait_while_active(answered, process.pid, stall_seconds=1.2)
+        assert not await wait_while_active(trio.Event(), process.pid, 0.2, longest_seconds=0.5)
+
+
+@pytest.mark.parametrize(("thread", "stopped"), [("CPU 0/KVM", False), ("live_migration", True)])
+async def test_neither_a_vcpu_nor_a_stopped_thread_extends_it(thread, stopped):
+    with process_with_active_thread(thread) as process, trio.fail_after(50):
+        if stopped:
+            process.send_signal(signal.SIGSTOP)
+        assert not await wait_while_active(trio.Event(), process.pid, stall_seconds=0.2)
+    assert sample(process.pid).counter == 0
