@@ -84,6 +84,9 @@ class PlacingStandIn:
     async def plan_new(self, wanted: Any, *, here: bool) -> dict[str, Any]:
         return self._placement(wanted.name)
 
+    async def edit(self, wanted: Any) -> Any:
+        return await self._orchestration.machines.edit(wanted)
+
     async def plan(self, wanted: Any) -> dict[str, Any]:
         await self._orchestration.machines.view(wanted.vm)
         return self._placement(wanted.vm)

@@ -89,10 +89,12 @@ async def test_fields_that_are_not_set_differ_from_empty_ones(node: Any) -> None
     async with connected(node, Role.ADMIN) as client:
         given = {"name": "db", "start": False, "publish": [{"host_port": 80, "guest_port": 80}]}
         await client.call("VmCreate", **given)
-        await client.call("VmEdit", vm="web", near={}, where={"values": {"rack": "a"}})
+        await client.call(
+            "VmEdit", vm="web", near={}, where={"values": {"rack": "a"}}, cpu_model="host"
+        )
         create, edit = node.orchestration.told
         assert create[1] == CreateVm.model_validate(given)
-        assert edit[1] == EditVm(vm="web", near=[], where={"rack": "a"})
+        assert edit[1] == EditVm(vm="web", near=[], where={"rack": "a"}, cpu_model="host")
         for_nothing = client.call("TokenCreate", name="a", role="viewer", resources={})
         assert (await failure(for_nothing))[0] == "INVALID_ARGUMENT"
 

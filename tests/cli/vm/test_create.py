@@ -228,3 +228,14 @@ def test_only_what_is_given_is_changed(run: Run, node: DataDirectory, rest: Answ
     assert status == 1
     assert "novacron vm edit --help" in err
     assert VM
+
+
+def test_a_cpu_model_may_be_typed_with_spaces_but_carries_no_other_option(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rest.by_path[f"{VMS}/web"] = (200, vm_view() | {"restart_needed": False})
+    assert run("vm", "edit", "web", "--cpu-model", " haswell, +pcid", *at(node))[0] == 0
+    status, _, err = run("vm", "edit", "web", "--cpu-model", "Haswell -snapshot", *at(node))
+    assert status != 0
+    assert "--cpu-model" in err
+    assert rest.patched == [(f"{VMS}/web", {"cpu_model": "haswell,+pcid"})]
