@@ -23,7 +23,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Packages are installed before what is built with them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow lab test-lab test-guest soak bench lint format native-test fuzz docs lock wheel clean
+.PHONY: help run demo install develop run-packages packages test test-slow lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -70,6 +70,20 @@ test-guest: packages develop ## Build a Debian with cloud-init and use it as a p
 	@tests/install-packages mmdebstrap:mmdebstrap
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
 
+# Each file boots hosts of its own, and its tests build on each other.
+define pytest_on_hosts
+@tests/install-packages --only mmdebstrap:mmdebstrap systemd-nspawn:systemd-container
+@$(BIN)/python -m guest
+@exec $(BIN)/python -m pytest -q -rsfE -n 3 --dist loadfile $(1) $(or $(ARGS),tests/host)
+endef
+
+test-host: packages develop ## Install the package on hosts with real systemd, and use it by the manual (as root).
+	$(call pytest_on_hosts,--ignore tests/host/matrix)
+
+test-matrix: export HOST_SUITE ?= trixie
+test-matrix: packages develop ## The same on Debian 13, with a Debian guest, an upgrade and KVM (as root).
+	$(pytest_on_hosts)
+
 soak: packages develop ## Kill the node, restart it, and kill machines by the hundred. ARGS="--restarts 100 --starts 300".
 	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
 	@exec $(BIN)/python -m tests.guest.soak $(ARGS)
@@ -113,6 +127,10 @@ lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS
 
 wheel: install ## Build a wheel into dist/.
 	@$(PIP) wheel --quiet --no-deps --wheel-dir dist .
+
+deb: ## Build the Debian package for this system's release into dist/.
+	@PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper g++:build-essential npm:npm
+	@configs/debian/build
 
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache

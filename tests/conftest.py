@@ -18,6 +18,9 @@ from novacron.security.access.policy import RULES, Rule
 from tests.leaks import leak_check
 from tests.prerequisites import tmpfs
 
+# They boot hosts, and run only where they are named: `make test-host`.
+collect_ignore = ["host"]
+
 # A test reads only the environment it sets itself. Done at import, because a test's own
 # subprocesses and session fixtures inherit what is here.
 for _name in list(os.environ):

@@ -212,6 +212,7 @@ def test_every_test_directory_mirrors_something() -> None:
         "packaging",
         "bench",
         "guest",
+        "host",
         "native",
         "configs",
         "vectors",

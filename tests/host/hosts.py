@@ -1,0 +1,300 @@
+"""Hosts with real systemd: Debian in systemd-nspawn, on a network that has no way out."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+import time
+import uuid
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+import yaml
+
+from tests.host import builds, manual
+from tests.host.builds import run
+
+DEADLINE_SECONDS = 600
+"""Only against what hangs."""
+OPERATOR = "olga"
+"""An ordinary user with sudo and a home of mode 0700, who types every command."""
+HOME = f"/home/{OPERATOR}"
+SHARED_POOL = "/mnt/team"
+REBOOT_STATUS = 133
+SYSTEM_CALLS = "bpf landlock_create_ruleset landlock_add_rule landlock_restrict_self"
+"""nspawn forbids them by default. Without bpf, DevicePolicy= would silently do nothing."""
+
+
+def wait_for(condition: Callable[[], Any], what: str) -> Any:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.5)
+    return result
+
+
+class Shell(ABC):
+    """Commands on a host, as the operator types them in the home directory."""
+
+    name: str
+    sudo = "sudo"
+
+    @abstractmethod
+    def attempt(self, line: str, user: str = OPERATOR) -> subprocess.CompletedProcess[str]: ...
+
+    def run(self, line: str, user: str = OPERATOR) -> str:
+        done = self.attempt(line, user)
+        assert done.returncode == 0, f"{self.name}$ {line}\n{done.stdout}{done.stderr}"
+        return done.stdout.strip()
+
+    def succeeds(self, line: str) -> bool:
+        return self.attempt(line).returncode == 0
+
+    def novacron(self, arguments: str) -> str:
+        return self.run(f"{self.sudo} novacron {arguments}")
+
+    def json(self, arguments: str) -> Any:
+        return json.loads(self.novacron(f"{arguments} --json"))
+
+    def state(self, vm: str) -> str | None:
+        done = self.attempt(f"sudo novacron vm show {vm} --json")
+        return json.loads(done.stdout)["state"] if done.returncode == 0 else None
+
+    def qemu_pids(self) -> set[str]:
+        return set(self.attempt("pgrep -u novacron-vm qemu-system").stdout.split())
+
+
+class Host(Shell):
+    def __init__(self, site: Site, name: str, address: str) -> None:
+        self.name, self.address = name, address
+        self._site = site
+        self._console = site.directory / f"{name}.console"
+        self._container: subprocess.Popen[bytes] | None = None
+        self._init = 0
+        self._namespace = site.add_namespace(name)
+        self._cgroup = site.add_cgroup(name)
+        self.root = site.cleanup.enter_context(
+            builds.overlay(builds.debian_root(site.suite), site.directory / name)
+        )
+        self.home = self.path(HOME)
+        site.cleanup.callback(self.cut_power)
+        self.path("/etc/machine-id").write_text(uuid.uuid4().hex + "\n")
+        self.path("/etc/hostname").write_text(f"{name}\n")
+        self.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{address} {name}\n")
+        self.path("/etc/resolv.conf").write_text("")
+        self.path("/etc/sudoers.d/operator").write_text(f"{OPERATOR} ALL=(ALL:ALL) NOPASSWD: ALL\n")
+        self.path("/var/log/journal").mkdir(exist_ok=True)
+        run(
+            "chroot",
+            self.root,
+            "useradd",
+            "-m",
+            "-K",
+            "HOME_MODE=0700",
+            "-s",
+            "/bin/bash",
+            OPERATOR,
+        )
+
+    def path(self, inside: str) -> Path:
+        return self.root / inside.lstrip("/")
+
+    def boot(self) -> None:
+        command = (
+            *("systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit"),
+            *("--link-journal=no", "--resolv-conf=off", "--console=read-only"),
+            f"--directory={self.root}",
+            f"--machine={self._namespace}",
+            f"--network-namespace-path=/run/netns/{self._namespace}",
+            "--capability=CAP_NET_ADMIN",
+            f"--system-call-filter={SYSTEM_CALLS}",
+            f"--bind={self._site.shared_pool}:{SHARED_POOL}",
+        )
+        with self._console.open("ab") as console:
+            self._container = subprocess.Popen(
+                ["sh", "-c", 'echo 0 >"$0/cgroup.procs" && exec "$@"', self._cgroup, *command],
+                env={**os.environ, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
+                stdin=subprocess.DEVNULL,
+                stdout=console,
+                stderr=console,
+            )
+        wait_for(self._has_booted, f"{self.name} to boot")
+
+    def _has_booted(self) -> bool:
+        assert self._container.poll() is None, self._console.read_text(errors="replace")
+        for child in psutil.Process(self._container.pid).children():
+            with suppress(psutil.NoSuchProcess):
+                if child.name() == "systemd":
+                    self._init = child.pid
+                    state = self.attempt("systemctl is-system-running", "root").stdout.strip()
+                    return state in ("running", "degraded")
+        return False
+
+    def shut_down(self, how: str = "poweroff") -> None:
+        # The command may be killed by the shutdown that it starts.
+        self.attempt(f"sudo systemctl {how}")
+        status = self._container.wait(DEADLINE_SECONDS)
+        assert status == (REBOOT_STATUS if how == "reboot" else 0)
+        self._container = None
+
+    def reboot(self) -> None:
+        self.shut_down("reboot")
+        self.boot()
+
+    def cut_power(self) -> None:
+        if self._container is not None:
+            with suppress(ProcessLookupError):
+                os.kill(self._init or self._container.pid, signal.SIGKILL)
+            self._container.wait()
+            self._container = None
+
+    def attempt(self, line: str, user: str = OPERATOR) -> subprocess.CompletedProcess[str]:
+        enter = ("nsenter", "--target", str(self._init), "--all", "env", "-i", "LANG=C.UTF-8")
+        login = ("/usr/sbin/runuser", "--login", "-w", "LANG", user, "--command", f"set -e; {line}")
+        return subprocess.run(
+            [*enter, *login],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=DEADLINE_SECONDS,
+        )
+
+    def put(self, source: Path, name: str) -> None:
+        """Copy a file or a directory into the operator's home."""
+        (self.home / name).parent.mkdir(parents=True, exist_ok=True)
+        run("cp", "-rT", source, self.home / name)
+        owner = self.home.stat()
+        run("chown", "-R", f"{owner.st_uid}:{owner.st_gid}", self.home / Path(name).parts[0])
+
+    def follow(self, heading: str) -> str:
+        """Run the commands of a section of the installation guide."""
+        return "\n".join(map(self.run, manual.host_commands(heading)))
+
+    def put_package(self) -> None:
+        package = builds.package(self._site.suite)
+        self.put(package, f"dist/{package.name}")
+
+    def install(self) -> None:
+        self.put_package()
+        self.follow("Install")
+
+    def install_wheel(self, checkout: Path, wheel: Path, heading: str) -> None:
+        """Install without the package, as root, by the guide of *checkout*."""
+        for name in "configs", "requirements.lock":
+            self.put(checkout / name, f"checkout/{name}")
+        self.put(wheel, f"checkout/dist/{wheel.name}")
+        self.put(builds.locked_wheels(self._site.suite, checkout), "wheels")
+        self.path("/etc/pip.conf").write_text(
+            f"[global]\nno-index = yes\nfind-links = {HOME}/wheels"
+        )
+        self.run("sudo apt install python3-venv")
+        for line in manual.host_commands(heading, checkout):
+            self.run(f"cd {HOME}/checkout; {line}", "root")
+
+    def upgrade(self, heading: str = "Upgrade") -> None:
+        """Upgrade to the package, which dpkg is told is newer than an installed one."""
+        older = r"/^Package: novacron$/,/^$/s/^Version: .*/&~older/"
+        self.run(f"sudo sed -i {shlex.quote(older)} /var/lib/dpkg/status; rm -f ~/*.backup")
+        self.put_package()
+        node = self.main_pid("novacron")
+        self.follow(heading)
+        assert self.main_pid("novacron") not in (node, "0")
+
+    def main_pid(self, unit: str) -> str:
+        return self.run(f"systemctl show --value --property MainPID {unit}")
+
+    def configure(self, **sections: dict[str, Any]) -> None:
+        file = self.path("/etc/novacron/novacron.yaml")
+        settings = yaml.safe_load(file.read_text())
+        for name, keys in sections.items():
+            settings.setdefault(name, {}).update(keys)
+        file.write_text(yaml.safe_dump(settings))
+
+    def journal(self) -> str:
+        units = ("--unit=novacron*", "--lines=60", "--output=cat", "--no-pager")
+        command = ("chroot", self.root, "journalctl", "--directory=/var/log/journal", *units)
+        return subprocess.run(command, capture_output=True, text=True, errors="replace").stdout
+
+
+class Site:
+    """Hosts on one switch, with a directory that all of them mount."""
+
+    def __init__(self, suite: str, directory: Path, cleanup: ExitStack) -> None:
+        self.suite, self.directory, self.cleanup = suite, directory, cleanup
+        self.hosts: list[Host] = []
+        self.shared_pool = directory / "team"
+        self.shared_pool.mkdir()
+        self._prefix = f"nc{uuid.uuid4().hex[:8]}"
+        self._switch = self.add_namespace("switch")
+        run("ip", "-n", self._switch, "link", "add", "switch", "up", "type", "bridge")
+
+    def add_namespace(self, name: str) -> str:
+        namespace = f"{self._prefix}-{name}"
+        run("ip", "netns", "add", namespace)
+        self.cleanup.callback(run, "ip", "netns", "delete", namespace)
+        return namespace
+
+    def add_cgroup(self, name: str) -> Path:
+        mounted = run("findmnt", "--noheadings", "--first-only", "-t", "cgroup2", "-o", "TARGET")
+        cgroup = Path(mounted.strip(), f"{self._prefix}-{name}")
+        cgroup.mkdir()
+        self.cleanup.callback(run, "find", cgroup, "-depth", "-type", "d", "-delete")
+        return cgroup
+
+    def add_host(self) -> Host:
+        """A booted Debian without NovaCron."""
+        name, address = f"node-{'abcdef'[len(self.hosts)]}", f"192.0.2.{10 + len(self.hosts)}"
+        host = Host(self, name, address)
+        self.hosts.append(host)
+        namespace = f"{self._prefix}-{name}"
+        cable = ("type", "veth", "peer", "name", "eth0", "netns", namespace)
+        run("ip", "-n", self._switch, "link", "add", name, "up", "master", "switch", *cable)
+        run("ip", "-n", namespace, "address", "add", f"{address}/24", "dev", "eth0")
+        run("ip", "-n", namespace, "link", "set", "eth0", "up")
+        host.boot()
+        return host
+
+    def form_cluster(self) -> None:
+        """Join the hosts as docs/guide/cluster.md says, with a shared pool and etcd."""
+        first, *others = self.hosts
+        for host in self.hosts:
+            host.follow("Fail-over")
+            host.run(f"sudo chown novacron: {SHARED_POOL}")
+            host.configure(
+                api={"listen_address": "0.0.0.0"},
+                network={
+                    "listen_address": "0.0.0.0",
+                    "advertise_address": f"{host.address}:7401",
+                    "seeds": [f"{first.address}:7401"],
+                },
+                vm={"pools": {"team": SHARED_POOL}, "shared_pools": ["team"]},
+            )
+        first.run("sudo systemctl restart novacron")
+        for host in others:
+            first.novacron("token create --role node --ttl 10m --output join.token")
+            run("mv", first.home / "join.token", host.home)
+            host.run("sudo systemctl stop novacron")
+            host.novacron(f"join {first.address} --token-file join.token")
+            host.run("sudo systemctl start novacron")
+        self.wait_for_voters()
+
+    def wait_for_voters(self) -> None:
+        """Until the state is in etcd on every host, or with two hosts on the first."""
+
+        def serving(host: Host) -> bool:
+            done = host.attempt("sudo novacron cluster status --json")
+            rows = json.loads(done.stdout or "{}").get("voters", [])
+            return [row["state"] for row in rows] == ["serves"] * len(self.hosts) and (
+                len(rows) < 3 or {row["role"] for row in rows} == {"voter"}
+            )
+
+        for host in self.hosts:
+            wait_for(lambda host=host: serving(host), f"{host.name} to see all voters")

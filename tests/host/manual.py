@@ -1,0 +1,28 @@
+"""The commands of the installation guide, so that the tests run what operators read."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+CHECKOUT = Path(__file__).parents[2]
+GUIDE = "docs/guide/install.md"
+COMMAND = re.compile(r"^    ((?![\w-]+:)\S.*)$", re.MULTILINE)
+"""An indented line, unless it is YAML."""
+
+
+def sections(checkout: Path = CHECKOUT) -> dict[str, list[str]]:
+    """The commands under each heading that has some."""
+    _, *parts = re.split(r"^## (.*)$", (checkout / GUIDE).read_text(), flags=re.MULTILINE)
+    found = zip(parts[::2], map(COMMAND.findall, parts[1::2]), strict=True)
+    return {heading: commands for heading, commands in found if commands}
+
+
+def host_commands(heading: str, checkout: Path = CHECKOUT) -> list[str]:
+    """Those for a host. Hosts have no network and no compiler: `builds.py` runs the `make` lines."""
+    return [line for line in sections(checkout)[heading] if not line.startswith("make ")]
+
+
+def build_command(heading: str, checkout: Path = CHECKOUT) -> str:
+    [command] = [line for line in sections(checkout)[heading] if line.startswith("make ")]
+    return command

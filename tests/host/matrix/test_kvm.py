@@ -1,0 +1,79 @@
+"""Guests under KVM and cgroup limits, which containers on a machine without KVM cannot show."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.host import guests
+from tests.host.hosts import Site, wait_for
+from tests.host.matrix.emulated_host import EmulatedHost
+
+pytestmark = pytest.mark.timeout(3600)
+
+SECOND = "--config /srv/second.yaml"
+SECOND_NODE = """
+system: {name: second, data_dir: /srv/second}
+api: {port: 0}
+network: {port: 7501, seeds: ["127.0.0.1:7401"]}
+monitoring: {port: 0}
+dwcp: {amst: {port: 0}, ass: {mode: gossip}}
+"""
+
+
+@pytest.fixture(scope="module")
+def host(site: Site) -> EmulatedHost:
+    """Prepared in a container, where commands are twenty times as quick."""
+    template = site.add_host()
+    template.install()
+    guests.put_counter_image(template, "counter.qcow2")
+    template.novacron("image import counter.qcow2")
+    template.configure(api={"tls": "on"})
+    template.run("sudo systemctl restart novacron")
+    template.path("/srv/second.yaml").write_text(SECOND_NODE)
+    template.novacron("token create --role node --output join.token")
+    template.novacron(f"join 127.0.0.1:7400 {SECOND} --token-file join.token")
+    template.shut_down()
+    return EmulatedHost(site, template)
+
+
+def uses_kvm(host: EmulatedHost) -> bool:
+    [pid] = host.run("pgrep qemu-system").split()
+    return "kvm-vcpu" in host.run(f"sudo ls -l /proc/{pid}/fd")
+
+
+def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
+    host.novacron("vm create web --image counter --memory 64M")
+    guests.wait_for_counting(host, "web")
+    assert uses_kvm(host)
+    [pid] = host.qemu_pids()
+    limit = host.run(f"cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
+    assert 64 * 2**20 < int(limit) < 2**30
+    # The emulated CPU has AVX2, and a single node gives the best model too.
+    assert "Westmere" not in host.json("vm show web")["cpu_model"]
+
+
+def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
+    findings = host.json("doctor --timeout 5m")["findings"]
+    assert {one["status"] for one in findings if one["check"] in ("kvm", "limits")} == {"ok"}
+
+
+def test_it_is_restored_from_a_memory_snapshot(host: EmulatedHost) -> None:
+    host.novacron("vm snapshot web first")
+    host.novacron("vm restore web first")
+    guests.wait_for_counting(host, "web")
+    assert uses_kvm(host)
+
+
+def test_it_migrates_live_and_back(host: EmulatedHost) -> None:
+    host.run(f"sudo systemd-run --unit second --service-type notify novacron boot {SECOND}")
+    wait_for(
+        lambda: host.succeeds("sudo novacron vm migrate web --to second --dry-run"),
+        "the second node",
+    )
+    for destination in "second", host.name:
+        before = guests.count(host, "web")
+        host.novacron(f"vm migrate web --to {destination}")
+        assert guests.wait_for_counting(host, "web") > before
+        assert uses_kvm(host)
+        # A guest that had booted again would count on from its disk as well, after its BIOS.
+        assert "-incoming" in host.run("pgrep --list-full qemu-system")

@@ -1,0 +1,167 @@
+"""One host, from the installation of the package to its removal."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.host import guests, manual
+from tests.host.guests import boot_id, in_guest
+from tests.host.hosts import Host, Site, wait_for
+
+UNITS = sorted(
+    unit.name for unit in manual.CHECKOUT.glob("configs/systemd/*") if "@" not in unit.name
+)
+
+
+@pytest.fixture(scope="module")
+def host(site: Site) -> Host:
+    host = site.add_host()
+    assert not host.succeeds("command -v cc gcc pip pip3")
+    host.install()
+    host.follow("Pools elsewhere")
+    host.run("sudo ip link add br0 address 02:00:00:00:00:01 mtu 9000 up type bridge")
+    host.configure(vm={"pools": {"fast": "/srv/vms"}, "bridges": ["br0"]})
+    host.run("sudo systemctl restart novacron")
+    return host
+
+
+@pytest.fixture(scope="module")
+def db(host: Host) -> str:
+    guests.create_linux(host, "db", "--disk 16M --pool fast")
+    return "db"
+
+
+def test_every_section_of_the_guide_with_commands_is_run() -> None:
+    sources = "".join(path.read_text() for path in manual.CHECKOUT.glob("tests/host/*.py"))
+    followed = re.findall(r'(?:follow|install_wheel|upgrade)\(.*"([A-Z][^"]*)"\)', sources)
+    assert set(manual.sections()) == set(followed)
+
+
+def test_the_package_is_complete(host: Host) -> None:
+    assert host.run("sudo dpkg --verify novacron") == ""
+    assert "vm create" in host.run("man novacron")
+    complete = ". /usr/share/bash-completion/completions/novacron; complete -p novacron"
+    assert "novacron" in host.run(complete)
+    fetch = "from urllib.request import urlopen; print(len(urlopen(sys.argv[1]).read()))"
+    for library in "xterm/lib/xterm.mjs", "novnc/core/rfb.js":
+        url = f"http://127.0.0.1:7400/web/vendor/{library}"
+        assert int(host.run(f"python3 -c 'import sys; {fetch}' {url}")) > 10_000
+    # A host cannot write bytecode there, so a stale file would be compiled at every start.
+    assert "is stale" not in host.attempt("/opt/novacron/bin/python -v -m novacron status").stderr
+
+
+def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
+    guests.put_counter_image(host, "debian-13.qcow2")
+    host.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+    host.follow("A first VM")
+    guests.wait_for_counting(host, "web")
+    [pid] = host.qemu_pids()
+    assert "novacron-launcher.service" in host.run(f"cat /proc/{pid}/cgroup")
+    host.novacron("vm delete web --force")
+    assert not host.qemu_pids()
+
+
+def test_a_vm_on_a_bridge_has_a_tap(host: Host) -> None:
+    host.novacron("vm create lan --image debian-13 --memory 64M --bridge br0")
+    assert "mtu 9000" in host.run("ip link show master br0")
+    host.run("sudo systemctl restart novacron-network.service")
+    assert "LOWER_UP" in host.run("ip link show master br0")
+    host.novacron("vm delete lan --force")
+    wait_for(lambda: not host.run("ip link show master br0"), "the tap to go")
+
+
+def test_a_vm_is_snapshotted_restored_exported_and_restarted(host: Host, db: str) -> None:
+    def write(word: str) -> None:
+        in_guest(host, db, f"echo {word} | tee /tmp/word >/dev/vda; sync")
+
+    write("old")
+    host.novacron("vm snapshot db first")
+    write("new")
+    host.novacron("vm restore db first")
+    guests.wait_for_agent(host, db)
+    assert in_guest(host, db, "cat /tmp/word; head -n1 /dev/vda").split() == ["old", "old"]
+    host.novacron("vm disk add db data 16M")
+    host.novacron("vm export db db.tar")
+    host.novacron("vm import db.tar --name copy")
+    before = boot_id(host, db)
+    host.novacron("vm restart db")
+    assert boot_id(host, db) != before
+
+
+def test_training_runs(host: Host) -> None:
+    host.attempt("sudo novacron ml train lifetimes")
+    # Only the training process can find that a new node has too little data.
+    assert "ml.refused" in host.novacron("task list --all --json")
+
+
+def test_an_administrator_needs_no_sudo(host: Host) -> None:
+    assert "novacron-admin" in host.attempt("novacron vm list").stderr
+    host.follow("Administrators")
+    host.run("novacron vm list")
+    host.run("novacron image import debian-13.qcow2 --name second")
+    host.run("novacron token create --role node --output join.token; test -O join.token")
+    host.run("novacron database backup mine.backup; test -O mine.backup")
+    host.run("novacron audit verify")
+    assert host.run("sudo find /var/lib/novacron ! -user novacron ! -user novacron-vm") == ""
+
+
+def test_vms_outlive_restarts_of_every_service(host: Host, db: str) -> None:
+    booted, pids = boot_id(host, db), host.qemu_pids()
+    for unit in *UNITS, *["novacron.service"] * 6:
+        host.run(f"sudo systemctl restart {unit}")
+    host.run("sudo systemctl reload novacron-launcher novacron")
+    node = host.main_pid("novacron")
+    host.run(f"sudo kill -KILL {node}")
+    assert boot_id(host, db) == booted
+    assert host.main_pid("novacron") != node
+    assert host.qemu_pids() == pids
+
+
+def test_vms_outlive_an_upgrade(host: Host, db: str) -> None:
+    booted, launcher = boot_id(host, db), host.main_pid("novacron-launcher")
+    host.upgrade()
+    assert boot_id(host, db) == booted
+    assert host.main_pid("novacron-launcher") == launcher
+    assert "deleted" not in host.run("sudo ls -l /proc/$(pgrep -f 'launcher [s]erve')/exe")
+
+
+def test_needrestart_leaves_the_launcher_alone(host: Host, db: str) -> None:
+    host.run("sudo apt install needrestart")
+    launcher = host.main_pid("novacron-launcher")
+    host.run(
+        f"program=$(readlink /proc/{launcher}/exe); cp -p $program /new; mv /new $program", "root"
+    )
+    assert "novacron-launcher.service" in host.run("sudo needrestart -b -l")
+    host.run("sudo needrestart -l -r a")
+    assert host.main_pid("novacron-launcher") == launcher
+    host.run("sudo apt remove needrestart; sudo systemctl reload novacron-launcher")
+
+
+def consoles(host: Host) -> str:
+    logs = host.path("/var/lib/novacron/vm/run").glob("*/console.log")
+    return "".join(log.read_text(errors="replace") for log in logs)
+
+
+def test_guests_shut_down_with_the_host_and_return(host: Host, db: str) -> None:
+    booted, shutdowns = boot_id(host, db), consoles(host).count("Power down")
+    host.shut_down("reboot")
+    shutdowns_since = consoles(host).count("Power down") - shutdowns
+    host.boot()
+    assert shutdowns_since == 1
+    assert boot_id(host, db) != booted
+    assert host.state("copy") == "stopped"
+    assert host.run("systemctl --failed --plain --no-legend 'novacron*'") == ""
+    host.novacron("doctor")
+
+
+def test_removal_deletes_no_disk(host: Host, db: str) -> None:
+    in_guest(host, db, "echo kept >/dev/vda; sync")
+    host.follow("Remove")
+    assert not host.succeeds("pgrep -u novacron,novacron-vm")
+    host.run("sudo apt purge novacron")
+    assert not host.path("/opt/novacron").exists()
+    host.install()
+    guests.wait_for_agent(host, db)
+    assert in_guest(host, db, "head -n1 /dev/vda") == "kept"

@@ -1,0 +1,88 @@
+"""A cluster of three installed hosts."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.host import guests
+from tests.host.guests import wait_for_counting
+from tests.host.hosts import Host, Site, wait_for
+
+
+@pytest.fixture(scope="module")
+def hosts(site: Site) -> list[Host]:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Host.install, [site.add_host() for _ in range(3)]))
+    site.form_cluster()
+    guests.put_counter_image(site.hosts[0], "counter.qcow2")
+    site.hosts[0].novacron("image import counter.qcow2 --pool team")
+    return site.hosts
+
+
+@pytest.fixture(scope="module")
+def db(hosts: list[Host]) -> str:
+    """A fail-over VM on the last host."""
+    create = "vm create db --image counter --memory 64M --pool team --on-node-loss restart"
+    hosts[0].novacron(f"{create} --on {hosts[2].name}")
+    wait_for_counting(hosts[2], "db")
+    return "db"
+
+
+def test_the_doctor_finds_etcd_and_the_shared_pool_in_order(hosts: list[Host]) -> None:
+    hosts[1].novacron("doctor")
+
+
+def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
+    site: Site, hosts: list[Host]
+) -> None:
+    first, second, third = hosts
+    guests.create_linux(first, "web", f"--disk 16M --on {first.name} --on-host-shutdown migrate")
+    booted = guests.boot_id(first, "web")
+    guests.in_guest(first, "web", "memory fill 16; echo moved >/dev/vda; sync")
+    first.novacron(f"vm migrate web --to {second.name}")
+    wait_for(lambda: not first.qemu_pids(), "the source's QEMU to end")
+    assert second.qemu_pids()
+
+    second.shut_down("reboot")
+    assert first.qemu_pids() or third.qemu_pids()
+    second.boot()
+    wait_for(
+        lambda: second.qemu_pids() and not first.qemu_pids() and not third.qemu_pids(),
+        "web to return",
+    )
+    assert guests.boot_id(second, "web") == booted
+    assert guests.in_guest(second, "web", "memory check >/dev/null; head -n1 /dev/vda") == "moved"
+    second.novacron("vm delete web --force")
+    site.wait_for_voters()
+
+
+def test_a_failover_vm_outlives_restarts_and_an_upgrade(hosts: list[Host], db: str) -> None:
+    host = hosts[2]
+    pids = host.qemu_pids()
+    for unit in "novacron", "novacron-launcher":
+        host.run(f"sudo systemctl restart {unit}")
+        wait_for_counting(host, db)
+        assert host.qemu_pids() == pids, unit
+    host.upgrade()
+    wait_for_counting(host, db)
+    assert host.qemu_pids() == pids
+    assert host.state(db) == "running"
+
+
+def test_a_vm_fails_over_when_its_host_loses_power(site: Site, hosts: list[Host], db: str) -> None:
+    *survivors, lost = hosts
+    site.wait_for_voters()
+    written = wait_for_counting(lost, db)
+    lost.cut_power()
+    [heir] = wait_for(lambda: [host for host in survivors if host.qemu_pids()], "the fail-over")
+    assert wait_for_counting(heir, db) > written
+    assert heir.json("vm show db")["taken_from"] == lost.name
+
+    lost.boot()
+    site.wait_for_voters()
+    wait_for(lambda: not lost.json("vm list --here"), "the old host to give up its record")
+    assert not lost.qemu_pids()
+    heir.novacron("vm stop db --force")
+    assert not heir.qemu_pids()
