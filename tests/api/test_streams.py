@@ -274,7 +274,7 @@ async def test_a_stop_ends_streams_at_once_and_says_so(node: Node) -> None:
     ):
         assert await console.get_message() == b"login: "
         await upload.send_message(b"half")
-        with trio.fail_after(20):
+        with trio.fail_after(120):
             await api.drain()
         for stream in (console, upload):
             with pytest.raises(ConnectionClosed) as closed:

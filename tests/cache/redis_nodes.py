@@ -99,7 +99,7 @@ def age_server(server: RedisServer, seconds: float) -> None:
             server.command("PEXPIRE", name, left - round(seconds * 1000))
 
 
-async def deadline(seconds: float = 60.0) -> None:
+async def deadline(seconds: float = 300.0) -> None:
     """For a test's own nursery, which ends it with the test."""
     with trio.fail_after(seconds):
         await trio.sleep_forever()

@@ -81,14 +81,15 @@ def test_another_user_with_access_can_boot(public: Path) -> None:
 
 @pytest.mark.parametrize("mode", [0o000, 0o444, 0o222])
 def test_a_file_without_access_names_user_owner_and_mode(public: Path, mode: int) -> None:
-    file_of(public).chmod(mode)
     before = file_of(public).read_bytes()
+    file_of(public).chmod(mode)
     said = boot_as_nobody(public)
     assert said.startswith("DatabaseUnavailableError")
     assert f"has mode {mode:04o}" in said
     assert "this process runs as" in said
     assert "chown" in said
     assert "[database.path]" in said
+    file_of(public).chmod(0o666)
     assert file_of(public).read_bytes() == before
     assert kept(public) == [], "what cannot be read is not damaged"
 
@@ -100,6 +101,7 @@ def test_a_directory_without_access_is_named(public: Path) -> None:
     assert "permission denied" in said.lower()
     file_of(public).parent.chmod(0o000)
     said = boot_as_nobody(public)
+    file_of(public).parent.chmod(0o777)
     assert said.startswith("DatabaseUnavailableError")
     assert "ermission denied" in said
 

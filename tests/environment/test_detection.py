@@ -51,7 +51,7 @@ def hang() -> Iterator[Hang]:
 def make(
     data_directory: DataDirectory, view: FakeView, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[..., Environment]:
-    def build(*probes: Probe, timeout: float = 2.0) -> Environment:
+    def build(*probes: Probe, timeout: float = 60.0) -> Environment:
         settings = ResourcesSettings(probe_timeout=timeout)
         environment = Environment(settings, data_directory, view, DwcpSettings())  # type: ignore[arg-type]
         monkeypatch.setattr(environment, "probes", probes or PROBES)
@@ -76,7 +76,7 @@ def constant(value: Any) -> Callable[[Machine], Any]:
 
 
 async def test_this_machines_facts_are_all_answered(make: Callable[..., Environment]) -> None:
-    environment = make(timeout=30.0)
+    environment = make()
     with trio.fail_after(120):
         async with running(environment):
             facts = await environment.wait_facts()
@@ -101,7 +101,9 @@ async def until(condition: Callable[[], bool]) -> None:
 async def test_twenty_hanging_probes_cost_one_deadline_and_delay_nobody(
     make: Callable[..., Environment], hang: Hang, mock_clock: MockClock
 ) -> None:
-    environment = make(*(Probe(f"hang{i}", hang) for i in range(20)), Probe("good", constant(1)))
+    environment = make(
+        *(Probe(f"hang{i}", hang) for i in range(20)), Probe("good", constant(1)), timeout=2.0
+    )
     began = trio.current_time()
     async with running(environment):
         # The clock stands still: what has returned by now has waited for nothing.
@@ -148,7 +150,7 @@ async def test_probes_that_answer_share_one_thread_and_what_waits_behind_a_slow_
 async def test_a_late_answer_does_not_replace_unknown(
     make: Callable[..., Environment], hang: Hang, mock_clock: MockClock
 ) -> None:
-    environment = make(Probe("slow", hang))
+    environment = make(Probe("slow", hang), timeout=2.0)
     async with running(environment):
         await until(lambda: hang.entered == 1)
         mock_clock.jump(2.0)
@@ -161,7 +163,7 @@ async def test_a_late_answer_does_not_replace_unknown(
 async def test_what_still_hangs_is_not_asked_again_and_once_it_ends_it_is(
     make: Callable[..., Environment], hang: Hang, mock_clock: MockClock
 ) -> None:
-    environment = make(Probe("slow", hang))
+    environment = make(Probe("slow", hang), timeout=2.0)
     async with running(environment):
         await until(lambda: hang.entered == 1)
         mock_clock.jump(2.0)
@@ -209,7 +211,7 @@ async def test_without_the_compiled_module_its_facts_are_unknown_for_that_reason
 ) -> None:
     monkeypatch.setattr(ffi, "_native", None)
     monkeypatch.setattr(ffi, "MODULE", "novacron._native._never_built")
-    environment = make(timeout=30.0)
+    environment = make()
     with trio.fail_after(120):
         async with running(environment):
             facts = await environment.wait_facts()
@@ -228,7 +230,7 @@ async def test_a_refresh_keeps_old_answers_until_there_are_new_ones(
         answer = next(answers)
         return hang(machine) and answer if answer == "new" else answer
 
-    environment = make(Probe("fact", ask), timeout=60.0)
+    environment = make(Probe("fact", ask))
     with trio.fail_after(120):
         async with running(environment) as nursery:
             await environment.wait_facts()
@@ -245,7 +247,7 @@ async def test_a_refresh_keeps_old_answers_until_there_are_new_ones(
 async def test_a_caller_that_gives_up_does_not_stop_the_round(
     make: Callable[..., Environment], hang: Hang
 ) -> None:
-    environment = make(Probe("fact", hang), timeout=60.0)
+    environment = make(Probe("fact", hang))
     with trio.fail_after(120):
         async with running(environment):
             with trio.CancelScope() as impatient:

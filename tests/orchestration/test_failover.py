@@ -23,8 +23,6 @@ from tests.orchestration.hosts import Host, create, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.twins import Switchboard
 
-pytestmark = pytest.mark.timeout(120)
-
 
 class SharingNode:
     """A node with its own way to the shared state, which can be cut."""

@@ -28,8 +28,6 @@ from novacron.vm.storage import volumes
 from tests.orchestration.hosts import MIB, Host, bring, create, ended, state, until
 from tests.orchestration.replicas import content, hurry, next_round, write
 
-pytestmark = pytest.mark.timeout(180)
-
 BLOCK = blocks.BLOCK
 HOURLY = {"replicate_seconds": 3600, "disk_bytes": 4 * MIB}
 

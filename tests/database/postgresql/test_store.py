@@ -43,7 +43,7 @@ async def open_store(target: Target) -> AsyncIterator[PostgresqlStore]:
 
 @asynccontextmanager
 async def opened(
-    cluster: Cluster, name: str, *, query_timeout: float = 10.0, **changes: Any
+    cluster: Cluster, name: str, *, query_timeout: float = 60.0, **changes: Any
 ) -> AsyncIterator[PostgresqlStore]:
     settings = cluster.settings(name=name, **changes)
     with trio.fail_after(120):

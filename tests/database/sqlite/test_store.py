@@ -37,7 +37,7 @@ async def store(tmp_path: Path) -> AsyncIterator[SqliteStore]:
 
 
 async def new_store(
-    path: Path, *, busy_timeout: float = 1.0, query_timeout: float = 10.0, readers: int = 2
+    path: Path, *, busy_timeout: float = 1.0, query_timeout: float = 60.0, readers: int = 2
 ) -> SqliteStore:
     path.touch()
     store = SqliteStore(

@@ -32,6 +32,7 @@ def connection() -> Iterator[socket.socket]:
             yield made
 
 
+@pytest.mark.root("chooses any congestion control")
 async def test_it_is_set_by_the_path_and_read_back(connection: socket.socket) -> None:
     congestion = Congestion("auto")
     choice = congestion.apply(connection.fileno(), "127.0.0.1")
@@ -63,6 +64,7 @@ async def test_what_cannot_be_had_is_said_once_and_the_connection_lives(
     assert len(caplog.records) == 1
 
 
+@pytest.mark.root("chooses any congestion control")
 async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) -> None:
     congestion = Congestion("auto", dctcp="auto", path=measured(200))
     wanted = Choice("dctcp", "dctcp", "", "datacenter")
@@ -71,6 +73,7 @@ async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) 
     assert choice.why == "the other end did not agree on ECN"
 
 
+@pytest.mark.root("chooses any congestion control")
 async def test_the_answering_end_follows_what_was_asked_for(connection: socket.socket) -> None:
     congestion = Congestion("auto", path=measured(40_000))
     assert congestion.answer("cubic", "peer", "10.0.0.1") == ("cubic", "")
@@ -90,6 +93,7 @@ async def test_only_who_allows_dctcp_listens_with_it() -> None:
         assert tcp.chosen(listener.fileno()) == before
 
 
+@pytest.mark.root("chooses any congestion control")
 async def test_both_ends_of_a_link_say_what_was_wanted_and_what_they_use(
     certificates: Callable[[int], Certificates], tmp_path: Path
 ) -> None:

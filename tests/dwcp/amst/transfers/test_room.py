@@ -42,6 +42,7 @@ async def test_a_receiver_that_is_full_says_so_before_anything_moves(
         assert nodes.b.parts() == []
 
 
+@pytest.mark.root("mounts a file system")
 async def test_a_disk_that_fills_up_meanwhile_fails_clearly_and_gets_its_room_back(
     tmp_path: Path, certificates: MakeCertificates
 ) -> None:
@@ -72,6 +73,7 @@ async def test_a_disk_that_fills_up_meanwhile_fails_clearly_and_gets_its_room_ba
             assert digest(small / "f") == digest(source)
 
 
+@pytest.mark.root("mounts a file system")
 @pytest.mark.parametrize("sparse", [False, True])
 async def test_what_does_not_fit_leaves_the_node_its_reserve(
     tmp_path: Path, certificates: MakeCertificates, sparse: bool
