@@ -76,6 +76,7 @@ def build_debian(say: Callable[[str], None]) -> Path:
 
 
 def _build(folder: Path, kernel: Path, say: Callable[[str], None]) -> None:
+    first_sectors = _first_sectors(folder)  # first: it fails in seconds, not after minutes
     say("Installing Debian into a folder: a minute or some")
     root = folder / "root"
     run(
@@ -103,7 +104,7 @@ def _build(folder: Path, kernel: Path, say: Callable[[str], None]) -> None:
     make = ("mke2fs", "-q", "-t", "ext4", "-d", str(root), "-E", options, str(disk), f"{kib}k")
     run(*make, path="/usr/sbin:/sbin")
     with disk.open("r+b") as file:
-        file.write(_first_sectors(folder))
+        file.write(first_sectors)
     image = folder / "image"
     run("qemu-img", "convert", "-c", "-O", "qcow2", str(disk), str(image))
     image.replace(IMAGE)
@@ -130,11 +131,14 @@ def _first_sectors(folder: Path) -> bytes:
     """GRUB and the table of partitions: what grub-install writes, which wants a device for it."""
     grub = folder / "grub"
     grub.mkdir()
-    run("apt-get", "-q", "download", "grub-pc-bin", "grub-common", cwd=grub)
+    # grub-mkimage is linked to the last one, which a small Debian 13 lacks.
+    run("apt-get", "-q", "download", "grub-pc-bin", "grub-common", "libdevmapper1.02.1", cwd=grub)
     for package in grub.glob("*.deb"):
         run("dpkg-deb", "-x", str(package), str(grub))
     modules, core = grub / "usr/lib/grub/i386-pc", grub / "core.img"
     make = (
+        "env",
+        f"LD_LIBRARY_PATH={grub}/usr/lib/x86_64-linux-gnu:{grub}/lib/x86_64-linux-gnu",
         str(grub / "usr/bin/grub-mkimage"),
         "-O",
         "i386-pc",

@@ -265,7 +265,9 @@ async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node, s
     await until(node, "image.import", *("started", "failure") * 2)
 
 
-async def test_a_stop_ends_streams_at_once_and_says_so(node: Node) -> None:
+async def test_a_stop_ends_streams_at_once_and_says_so(
+    node: Node, steered_clock: MockClock
+) -> None:
     api = node.api()
     async with (
         serving(api),
@@ -274,7 +276,7 @@ async def test_a_stop_ends_streams_at_once_and_says_so(node: Node) -> None:
     ):
         assert await console.get_message() == b"login: "
         await upload.send_message(b"half")
-        with trio.fail_after(120):
+        with slowed(steered_clock), trio.fail_after(20):
             await api.drain()
         for stream in (console, upload):
             with pytest.raises(ConnectionClosed) as closed:
