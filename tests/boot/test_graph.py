@@ -54,6 +54,7 @@ def brute_force_shortest(edges: dict[str, list[str]]) -> int:
     return best
 
 
+@pytest.mark.slow
 def test_planted_cycles_are_refused_and_the_one_named_is_real_and_shortest() -> None:
     for seed in share(range(10_000), 10):
         edges = plant_cycle(seed, random_graph(seed, most=12))

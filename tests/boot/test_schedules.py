@@ -41,6 +41,7 @@ def weights(seed: int, edges: dict[str, list[str]]) -> dict[str, float]:
     return {name: rng.randint(0, 40) / 4 for name in edges}
 
 
+@pytest.mark.slow
 def test_dataflow_takes_exactly_the_critical_path_on_random_graphs() -> None:
     for seed in share(range(1000), 5):
         edges = random_graph(seed, most=20)

@@ -50,6 +50,7 @@ def test_the_ready_file_holds_exactly_what_scripts_are_promised_and_goes_with_th
     assert not ready_file.exists()
 
 
+@pytest.mark.slow
 def test_the_ready_file_of_a_node_that_is_gone_goes_also_where_the_boot_fails(
     data: Path, tmp_path: Path
 ) -> None:
@@ -84,6 +85,7 @@ def test_port_zero_is_a_free_one_and_what_is_announced_answers(data: Path) -> No
         assert node.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_ready_file_that_cannot_be_written_fails_the_boot(data: Path, tmp_path: Path) -> None:
     node = boot_once(data, "--ready-file", str(tmp_path / "nowhere" / "ready.json"))
 
@@ -120,6 +122,7 @@ def test_plain_output_ends_in_a_summary_with_seconds_addresses_and_places(data: 
     assert all(address in shown for address in addresses.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("log_format", ["plain", "json"])
 def test_a_reader_that_has_seen_enough_does_not_end_the_node(data: Path, log_format: str) -> None:
     arguments = [sys.executable, "-m", "novacron.boot", "--data-dir", str(data), *FREE_PORTS]
@@ -142,6 +145,7 @@ def test_a_reader_that_has_seen_enough_does_not_end_the_node(data: Path, log_for
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -194,6 +198,7 @@ def test_the_report_of_a_boot_that_succeeded_is_the_one_that_is_kept(
     assert report["pid"] == node.pid
 
 
+@pytest.mark.slow
 def test_a_locked_data_directory_is_exit_1_with_a_report_that_names_the_holder(
     data: Path, tmp_path: Path
 ) -> None:
@@ -236,6 +241,7 @@ def test_a_boot_on_a_taken_port_is_rolled_back_and_names_the_process_and_the_key
     assert checkpoint["checkpoint"] == "rolled_back"
 
 
+@pytest.mark.slow
 def test_a_degraded_boot_is_exit_3_where_that_is_asked_for_and_0_otherwise(data: Path) -> None:
     with taken_port() as port:
         ports = (
@@ -259,6 +265,7 @@ def test_a_degraded_boot_is_exit_3_where_that_is_asked_for_and_0_otherwise(data:
             assert running.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_node_boots_on_damaged_state_files_and_says_where_they_lie(data: Path) -> None:
     names = ("checkpoint.json", "undo.journal", "last-known-good.json")
     for name in names:

@@ -78,6 +78,7 @@ def test_a_signal_before_the_boot_began_ends_the_process_without_a_traceback(
     assert not data.exists()
 
 
+@pytest.mark.slow
 def test_a_second_signal_forces_the_stop(data: Path) -> None:
     with NodeProcess(data) as node:
         address = node.wait_ready()["addresses"]["rest"]
@@ -120,6 +121,7 @@ def test_sighup_applies_a_new_log_level(data: Path, tmp_path: Path) -> None:
         assert node.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_command_beside_the_node_goes_by_what_the_node_runs_with(
     data: Path, tmp_path: Path
 ) -> None:
@@ -139,6 +141,7 @@ def test_a_command_beside_the_node_goes_by_what_the_node_runs_with(
     assert load_beside_node(args).settings.api.rate_burst != 8
 
 
+@pytest.mark.slow
 def test_sighup_refuses_a_key_that_needs_a_restart_and_names_it(data: Path, tmp_path: Path) -> None:
     with reloading(data, tmp_path, "cache: {ttl: 300}\n") as node:
         node.wait_ready()
@@ -157,6 +160,7 @@ def test_sighup_refuses_a_key_that_needs_a_restart_and_names_it(data: Path, tmp_
         assert node.stop() == 0
 
 
+@pytest.mark.slow
 def test_sighup_with_an_invalid_file_changes_nothing(data: Path, tmp_path: Path) -> None:
     with reloading(data, tmp_path, "system: {log_level: info}\n") as node:
         address = node.wait_ready()["addresses"]["rest"]

@@ -101,6 +101,7 @@ async def test_a_directory_that_cannot_be_written_is_named(tmp_path):
         await served.promote("shipped")
 
 
+@pytest.mark.slow
 async def test_curves_that_the_own_machines_belie_give_way_to_trained_ones(tmp_path):
     async def own():
         return [(0, 30 * 86400, True)] * 60
@@ -142,6 +143,7 @@ class PbaStandIn:
         return {"count": self.count, "model_loss": self.loss, "simple_loss": 1.0, "coverage": 0.8}
 
 
+@pytest.mark.slow
 async def test_a_bandwidth_model_that_drifts_is_set_aside_for_a_while(
     tmp_path, nursery, autojump_clock
 ):

@@ -89,6 +89,7 @@ def rule_file(directory: Path, *rules: dict, encoding: str = "utf-8") -> str:
     return str(path)
 
 
+@pytest.mark.slow
 def test_each_rule_fires_in_trouble_alone_and_promtool_agrees_on_when_and_what(
     tmp_path: Path,
 ) -> None:

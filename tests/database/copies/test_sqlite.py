@@ -289,6 +289,7 @@ def cut(root: Path, backup: Path, work: Path, mode: str) -> list[list[object]]:
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["changes", "moments"])
 def test_a_restoration_that_is_killed_loses_nothing(
     root: Path, path: Path, tmp_path: Path, mode: str
@@ -314,6 +315,7 @@ def test_a_restoration_that_is_killed_loses_nothing(
         assert all(status == 9 for status, *_ in killed)
 
 
+@pytest.mark.slow
 def test_a_restoration_over_a_damaged_file_that_is_killed_loses_nothing(
     root: Path, path: Path, tmp_path: Path
 ) -> None:

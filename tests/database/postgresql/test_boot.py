@@ -330,6 +330,7 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
             assert "away_since" not in database.statistics()
 
 
+@pytest.mark.slow
 async def test_a_server_that_lets_nobody_else_in_degrades_the_node_until_it_does(
     node: Node, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
