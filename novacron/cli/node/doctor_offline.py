@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from novacron.cli.client import NodeLacksError
 from novacron.cli.context_file import LOCAL
 from novacron.cli.node.logs import LogFiles
 from novacron.cli.times import ago, instant
@@ -46,16 +47,14 @@ def is_local(args: argparse.Namespace) -> bool:
 
 def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, Finding]]:
     """The findings by check, where asking the node ended in *error*."""
-    node = _node(error)
+    node = _node(args, error)
     if not is_local(args):
         return [("node", node)]
-    try:
-        data = DataDirectory(Path(find_data_directory(args, os.environ)))
-    except NovaCronError:
-        data = DataDirectory(SERVICE_DATA)
+    data = DataDirectory(find_data_directory(args, os.environ))
     findings: dict[str, Finding | None] = {"node": node}
     # A node with a data directory of its own has nothing to do with the services.
-    service = _unit(NODE_UNIT) if data.root == SERVICE_DATA or not _exists(data.root) else None
+    is_service = data.root == SERVICE_DATA or not os.path.lexists(data.root)
+    service = _unit(NODE_UNIT) if is_service else None
     if service is not None:
         findings["service"] = judge_unit(NODE_UNIT, service)
         if (launcher := _unit(LAUNCHER_UNIT)) is not None:
@@ -66,13 +65,13 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
             if service["ActiveState"] == "active" and data.root != SERVICE_DATA:
                 remedy = f"ask the service's node: sudo novacron doctor --data-dir {SERVICE_DATA}"
             findings["node"] = node._replace(remedy=remedy)
-    if not isinstance(error, DeniedError):
+    if not isinstance(error, ConfigError | DeniedError):
         findings["last-error"] = _last_error(data, in_journal=service is not None)
     findings["data"] = _data_directory(data.root, service.get("User") if service else None)
     return [(check, finding) for check, finding in findings.items() if finding is not None]
 
 
-def _node(error: NovaCronError) -> Finding:
+def _node(args: argparse.Namespace, error: NovaCronError) -> Finding:
     if isinstance(error, ConfigError):
         return failed(
             "node.configuration",
@@ -80,14 +79,15 @@ def _node(error: NovaCronError) -> Finding:
             "correct the configuration",
             "novacron config check",
         )
-    if error.code == "cli.not_found" and error.remedy == "check the node's version":
-        error.remedy = "upgrade and restart the node: it runs a release without these checks"
+    if isinstance(error, NodeLacksError) and is_local(args):
+        return failed(
+            "node.outdated",
+            "the node runs an earlier release, which has no checks",
+            "upgrade it if need be, and restart it; VMs keep running",
+            f"systemctl restart {NODE_UNIT}",
+        )
     kind = error.code.rpartition(".")[2]
     return from_error(f"node.{kind}", error, "read the node's log", "novacron logs")
-
-
-def _exists(path: Path) -> bool:
-    return os.path.lexists(path)
 
 
 def _output(*argv: str) -> str:
@@ -165,34 +165,36 @@ def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
 
 
 def last_error(lines: list[str]) -> str:
-    """Of a log's *lines*: the last error since the node last started; empty where there is none."""
+    """Of a node's output or log: the last error that no successful start has followed."""
     plain: list[str] = []
-    boot_id = None
     for line in reversed(lines):
         try:
             record = json.loads(line)
-            level = record["level"]
-        except (ValueError, KeyError, TypeError):
-            if boot_id is None:
-                plain.insert(0, line.strip())
+        except ValueError:
+            record = None
+        if not isinstance(record, dict):
+            # A traceback, or a complaint from before logging was set up.
+            plain.insert(0, line.strip())
             continue
-        boot_id = boot_id or record.get("boot_id")
-        if plain or record.get("boot_id") not in (boot_id, None):
+        if any(plain) or record.get("event") == "node_ready":
             break
-        if level in ("error", "critical"):
-            at = instant(record.get("time"))
-            message = " ".join(str(record.get("message")).split())
-            return message if at is None else f"{ago(at)}: {message}"
-    # What Python or the configuration's reader printed, before there was a log.
+        if isinstance(failure := record.get("failure"), dict):
+            parts = (failure.get(part) for part in ("what", "why", "remedy"))
+            message = "; ".join(str(part) for part in parts if part)
+        elif record.get("level") in ("error", "critical"):
+            message = str(record.get("message"))
+        else:
+            continue
+        at = instant(record.get("time"))
+        return " ".join((message if at is None else f"{ago(at)}: {message}").split())
     return " ".join(plain[-3:]).strip()
 
 
 def _data_directory(root: Path, service_user: str | None) -> Finding | None:
     path = shlex.quote(str(root))
     try:
-        uid = os.stat(root).st_uid
-        if service_user:
-            uid = pwd.getpwnam(service_user).pw_uid
+        status = os.stat(root)
+        uid = pwd.getpwnam(service_user).pw_uid if service_user else status.st_uid
         foreign = next((one for one in _files(root) if _is_foreign(one, uid)), None)
         space = os.statvfs(root)
     except (FileNotFoundError, NotADirectoryError):
@@ -207,11 +209,12 @@ def _data_directory(root: Path, service_user: str | None) -> Finding | None:
             f"useradd --system --home-dir {path} --shell /usr/sbin/nologin {service_user}",
         )
     if foreign is not None:
+        owner = f"{service_user}:" if service_user else f"{uid}:{status.st_gid}"
         return failed(
             "data.owner",
             f"{foreign} belongs to root, not to the node's user: root may have run a node here",
             "give root's files back",
-            f"chown -R --from=root {service_user or uid}:{'' if service_user else os.stat(root).st_gid} {path}",
+            f"chown -R --from=root {owner} {path}",
         )
     free_bytes = space.f_bavail * space.f_frsize
     if free_bytes < LEAST_FREE_BYTES or (space.f_files and not space.f_favail):

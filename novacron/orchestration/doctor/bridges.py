@@ -25,8 +25,8 @@ async def check_bridge(name: str) -> Finding:
         return failed(
             "bridge.missing",
             f"this host has no bridge {name}",
-            "add it to the host's network configuration, or remove it from vm.bridges; until the "
-            "next reboot",
+            "add it to the host's network configuration (this command lasts until a reboot), or "
+            "remove it from vm.bridges",
             f"ip link add {quoted} type bridge && ip link set {quoted} up",
         )
     try:

@@ -48,24 +48,27 @@ async def check_etcd(*, in_cluster: bool, external: bool) -> Finding:
     """*external*: ``dwcp.ass.endpoints`` names an etcd that the nodes do not run."""
     if external:
         return skipped("etcd.external", "not needed here: dwcp.ass.endpoints names another")
+    finding = await _check_program()
+    if in_cluster or finding.status == "ok":
+        return finding
+    if finding.code == "etcd.missing":
+        return skipped("etcd.not_needed", "not installed; only a cluster needs it")
+    return finding._replace(status="warning")
+
+
+async def _check_program() -> Finding:
     try:
         version = await installed_version()
     except OSError as exc:
         summary = f"the node cannot execute etcd, so it cannot vote: {exc}"
         if "setpriv" in str(exc) and "not permitted" in str(exc):
-            finding = failed(
+            return failed(
                 "etcd.sandbox",
                 summary,
                 "allow the system call that setpriv needs",
                 *drop_in(NODE_UNIT, "etcd", "SystemCallFilter=capset"),
             )
-        else:
-            finding = failed(
-                "etcd.broken", summary, "reinstall it", f"apt install --reinstall {PACKAGE}"
-            )
-        return finding if in_cluster else finding._replace(status="warning")
-    if version is None and not in_cluster:
-        return skipped("etcd.not_needed", "not installed; only a cluster needs it")
+        return failed("etcd.broken", summary, "reinstall it", f"apt install --reinstall {PACKAGE}")
     if version is None:
         return warning(
             "etcd.missing",
@@ -76,8 +79,8 @@ async def check_etcd(*, in_cluster: bool, external: bool) -> Finding:
     return unsupported(ETCD, version) or ok(f"{version}, and the node can execute it")
 
 
-def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path) -> Finding:
-    """*cluster* is the response of the operation ``cluster.read``."""
+def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Finding:
+    """*cluster* is the response of the operation ``cluster.read``. An external etcd has no log here."""
     voters = [one for one in cluster["voters"] if one["role"] == "voter"]
     down = [one for one in voters if one["state"] in ("down", "does not answer")]
     count = f"{len(voters) - len(down)} of {len(voters)} voters are up"
@@ -104,7 +107,7 @@ def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path) -> Finding:
             "quorum.voter_down", f"{count}; down: {names}", f"bring back {names}", _STATUS
         )
     # An external etcd may have more members than the endpoints that are named.
-    if len(voters) < 3 and not cluster["why"].startswith("dwcp.ass.endpoints"):
+    if len(voters) < 3 and etcd_log is not None:
         obstacles = [
             f"{one['name']}: {one['cannot_vote']}"
             for one in cluster["others"]
@@ -112,7 +115,7 @@ def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path) -> Finding:
         ]
         return warning(
             "quorum.too_few_voters",
-            f"the quorum is lost with {' or '.join(one['name'] for one in voters)}: "
+            f"only {' and '.join(one['name'] for one in voters)} can vote; "
             "fail-over needs three voters",
             "; ".join(obstacles[:3])
             or "have three nodes with etcd; they become voters by themselves",

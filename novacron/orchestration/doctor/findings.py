@@ -15,7 +15,6 @@ BY_SEVERITY: Final[tuple[Status, ...]] = ("ok", "skipped", "warning", "failed")
 NODE_UNIT: Final = "novacron.service"
 LAUNCHER_UNIT: Final = "novacron-launcher.service"
 NETWORK_UNIT: Final = "novacron-network.service"
-DRAIN_UNIT: Final = "novacron-drain.service"
 
 
 class Finding(Record):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from typing import Final
 
@@ -11,9 +10,14 @@ import trio
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes import system
 from novacron.errors import NativeError
-from novacron.orchestration.doctor.findings import DRAIN_UNIT, Finding, ok, skipped, warning
+from novacron.orchestration.doctor.findings import Finding, ok, skipped, warning
 
 SHMEM_HUGE_PAGES: Final = "/sys/kernel/mm/transparent_hugepage/shmem_enabled"
+SHUTDOWN_UNITS: Final = {
+    "novacron-guests.service": "a host shutdown cuts the power of every guest",
+    "novacron-drain.service": "no VM migrates away before a host shutdown",
+}
+"""The units that act when they are stopped, and what happens without each."""
 
 
 def own_unit(host: Host) -> str | None:
@@ -64,13 +68,18 @@ async def check_shutdown(host: Host, unit: str | None) -> Finding:
         return skipped(
             "shutdown.no_service", "not a systemd service: stop VMs before the host shuts down"
         )
-    # systemd keeps this link while a unit is active. Asking it would take D-Bus, which may be absent.
-    link = host.path(f"/run/systemd/units/invocation:{DRAIN_UNIT}")
-    if await trio.to_thread.run_sync(os.path.lexists, link):
+    # systemd keeps such a link while a unit is active. Asking it would take D-Bus, which may be absent.
+    inactive = [
+        name
+        for name in SHUTDOWN_UNITS
+        if not await trio.Path(host.path(f"/run/systemd/units/invocation:{name}")).is_symlink()
+    ]
+    if not inactive:
         return ok("guests are shut down or migrated before the host shuts down")
+    names = " ".join(inactive)
     return warning(
         "shutdown.inactive",
-        f"{DRAIN_UNIT} is not active, so a host shutdown cuts the power of every guest",
-        "start it",
-        f"systemctl unmask {DRAIN_UNIT} && systemctl start {DRAIN_UNIT}",
+        "; ".join(f"{name} is not active: {SHUTDOWN_UNITS[name]}" for name in inactive),
+        "install the current units if they are missing, and start them",
+        f"systemctl unmask {names} && systemctl restart {names}",
     )

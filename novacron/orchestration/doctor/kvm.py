@@ -90,7 +90,7 @@ def _unusable(facts: KvmFacts) -> Finding:
             return warning(
                 "kvm.owner_only",
                 f"only the owner of {DEVICE} may use it",
-                "give it to the group kvm, as udev normally does",
+                "give it to the group kvm, as udev normally does, and restart launcher and node",
                 f"chgrp kvm {DEVICE} && chmod 660 {DEVICE}",
                 f"usermod -aG kvm {facts.vm_user}",
                 _RESTART,
@@ -99,7 +99,7 @@ def _unusable(facts: KvmFacts) -> Finding:
             return warning(
                 "kvm.permission",
                 f"{facts.vm_user} may not open {DEVICE}",
-                f"add that user to the group {facts.device_group}",
+                f"add that user to the group {facts.device_group}, and restart launcher and node",
                 f"usermod -aG {facts.device_group} {facts.vm_user}",
                 _RESTART,
             )
@@ -125,7 +125,7 @@ def _absent(cpu_flags: frozenset[str]) -> Finding:
             return warning(
                 "kvm.module",
                 f"there is no {DEVICE}, although the CPU has {flag}",
-                "load the kernel module; in a container, pass the device in",
+                "load the kernel module (in a container: pass the device in), and restart the node",
                 f"modprobe {module}",
                 _RESTART,
             )

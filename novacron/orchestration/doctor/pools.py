@@ -42,8 +42,8 @@ async def check_pool(
     """*unit* is the systemd service that runs the node, if one does."""
     place = pool.new_place()  # If the node crashes now, its next start deletes this.
     try:
-        space = await pools.space(pool)
         await pools.check(pool)
+        space = await pools.space(pool)
         await trio.to_thread.run_sync(_write_as_node, place, abandon_on_cancel=True)
     except (VmError, OSError) as exc:
         await _remove(place)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import platform
+import re
 import time
 from functools import partial
 from typing import TYPE_CHECKING
@@ -73,15 +74,18 @@ class Doctor:
         try:
             with trio.move_on_after(CLEANUP_SECONDS):
                 await self._trial_vm.remove_leftovers()
-        except VmError as exc:
+        except (VmError, OSError) as exc:
             log.warning("the test VM of novacron doctor could not be removed: %s", exc)
 
     async def run(self, timeout_seconds: float) -> JsonObject:
-        return report(self._own.name, await run_checks(self._checks(), timeout_seconds))
+        unit = host.own_unit(Host())
+        findings = await run_checks(self._checks(unit), timeout_seconds)
+        if unit is None:
+            findings = [(check, _without_units(finding)) for check, finding in findings]
+        return report(self._own.name, findings)
 
-    def _checks(self) -> dict[str, Check]:
+    def _checks(self, unit: str | None) -> dict[str, Check]:
         settings, this_host = self._settings, Host()
-        unit = host.own_unit(this_host)
         in_cluster = bool(self._peers.all())
         external_etcd = self._state is not None and self._state.uses_external_etcd
         accelerator = self._hypervisor.accelerator_name
@@ -153,7 +157,8 @@ class Doctor:
                 "novacron components",
             )
         cluster = await self._state.describe()
-        return etcd.judge_quorum(cluster, self._own.id, self._data.log / "etcd.log")
+        etcd_log = None if self._state.uses_external_etcd else self._data.log / "etcd.log"
+        return etcd.judge_quorum(cluster, self._own.id, etcd_log)
 
     async def _check_peers(self) -> Finding:
         return await versions.check_peers(self._peers, await self._versions())
@@ -169,6 +174,12 @@ class Doctor:
 
     async def _answer_versions(self, node: str, request: JsonObject) -> JsonObject:
         return {"versions": await self._versions(), "time": time.time()}
+
+
+def _without_units(finding: Finding) -> Finding:
+    """For a node that was started by hand, where commands about NovaCron's services would mislead."""
+    commands = [one for one in finding.commands if not re.search(r"novacron\S*\.service", one)]
+    return finding._replace(commands=commands)
 
 
 async def _check_python() -> Finding:

@@ -26,7 +26,7 @@ from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CONSOLE_LOG, FIRST_DISK_SLOT, MONITOR
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.qemu.processes import Process, is_running, wait_ended
+from novacron.vm.qemu.processes import Process, is_running
 from novacron.vm.qemu.qmp import Monitor
 from novacron.vm.storage import qemu_img, volumes
 from novacron.vm.storage.pools import LOCAL, Pools
@@ -40,7 +40,7 @@ CLEANUP_SECONDS: Final = 10.0
 POLL_SECONDS: Final = 0.02
 _CHALLENGE_OFFSET: Final = 256
 _CHALLENGE_BYTES: Final = 32
-_ID_NAMESPACE: Final = uuid.UUID("6f1d3c0e-52a7-4c4b-9a55-0d0c70a1d0c7")
+ID_NAMESPACE: Final = uuid.UUID("6f1d3c0e-52a7-4c4b-9a55-0d0c70a1d0c7")
 
 
 def boot_sector(challenge: bytes) -> bytes:
@@ -63,7 +63,7 @@ class TrialVm:
     def __init__(
         self, node_id: str, hypervisor: Hypervisor, launcher: Launcher, pools: Pools
     ) -> None:
-        self.id = str(uuid.uuid5(_ID_NAMESPACE, node_id))
+        self.id = str(uuid.uuid5(ID_NAMESPACE, node_id))
         self._hypervisor = hypervisor
         self._launcher = launcher
         self._pools = pools
@@ -97,14 +97,20 @@ class TrialVm:
         Raises VmError: the launcher cannot be asked; the files stay, as a reminder.
         """
         if await trio.Path(self._run_directory).exists():
-            for child in await self._launcher.children():
-                if child.id == self.id:
-                    with contextlib.suppress(VmNotFoundError):  # It has ended.
-                        await self._launcher.kill(self.id, signal.SIGKILL)
-                    await wait_ended(child.pid, child.started)
-                    with contextlib.suppress(VmNotFoundError):
-                        await self._launcher.forget(self.id)
+            await self._end_qemu()
         await trio.to_thread.run_sync(self._remove_files)
+
+    async def _end_qemu(self) -> str:
+        """Kill it if it runs, and have the launcher forget it. Returns how it ended, if that is known."""
+        # The launcher is asked, not /proc: that shows a process as ended before its last thread has.
+        while child := next((c for c in await self._launcher.children() if c.id == self.id), None):
+            if child.ended:
+                await self._launcher.forget(self.id)
+                return child.status
+            with contextlib.suppress(VmNotFoundError):  # It has just ended.
+                await self._launcher.kill(self.id, signal.SIGKILL)
+            await trio.sleep(POLL_SECONDS)
+        return ""
 
     def _remove_files(self) -> None:
         for directory in (self._disk_directory, self._run_directory):
@@ -127,7 +133,7 @@ class TrialVm:
         process = (await self._hypervisor.start(machine, {})).process
         if not await self._console_shows(response, process):
             said = await trio.to_thread.run_sync(self._hypervisor.failure, self.id)
-            how = await self._hypervisor.how_it_ended(self.id)
+            how = await self._end_qemu()
             return failed(
                 "vm.qemu_ended",
                 f"QEMU ended before its guest ran ({how or 'no status'}): {said or 'no message'}",
