@@ -26,10 +26,10 @@ class Record(tuple[Any, ...]):
 
     def __init_subclass__(cls) -> None:
         own = cls.__dict__
-        # Annotations are strings (PEP 563 in every module), so this costs no import of theirs.
+        # Not from own["__annotations__"]: Python 3.14 has that only in modules that use PEP 563.
         cls._fields = tuple(
             name
-            for name, kind in own.get("__annotations__", {}).items()
+            for name, kind in cls.__annotations__.items()
             if not str(kind).startswith("ClassVar")
         )
         cls._defaults = {name: own[name] for name in cls._fields if name in own}

@@ -72,3 +72,12 @@ def test_nothing_can_be_changed_or_added() -> None:
 def test_wrong_fields_are_named(values: tuple[int, ...], named: dict[str, int], words: str) -> None:
     with pytest.raises(TypeError, match=words):
         Point(*values, **named)
+
+
+def test_fields_are_found_in_a_module_that_does_not_postpone_annotations() -> None:
+    """Python 3.14 stores the annotations of such a class differently."""
+    source = "class Point(Record):\n    x: int\n    y: int = 2\nclass Empty(Record): pass"
+    names = {"Record": Record}
+    exec(compile(source, "points", "exec", dont_inherit=True), names)  # noqa: S102
+    assert names["Point"](1)._asdict() == {"x": 1, "y": 2}
+    assert names["Empty"]._fields == ()
