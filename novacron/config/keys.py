@@ -276,7 +276,8 @@ def _without_brackets(value: str) -> str:
     """The items of ``[a:1, b:2]``, which YAML takes without quotes. The brackets of an IPv6 address, as in
     ``[::1]:7401,[::2]:7401`` or a single ``[::1]``, stay."""
     inner = value[1:-1]
-    if "," not in inner and "[" not in inner and inner.count(":") > 1:
+    # A URL with a port has two colons as well.
+    if not {",", "[", "/"} & set(inner) and inner.count(":") > 1:
         return value
     depth = 0
     for place, character in enumerate(value):

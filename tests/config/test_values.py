@@ -80,6 +80,12 @@ def test_brackets_are_of_the_list_or_of_an_address(text: str, seeds: tuple[str, 
     assert load(environ={"NOVACRON_NETWORK__SEEDS": text}).settings.network.seeds == seeds
 
 
+@pytest.mark.parametrize("url", ["http://127.0.0.1:2379", "http://[::1]:2379", "https://etcd:2379"])
+def test_one_url_in_brackets_is_a_list(url: str) -> None:
+    loaded = load(overrides={"dwcp.ass.endpoints": f"[{url}]"}, environ={})
+    assert loaded.settings.dwcp.ass.endpoints == (url,)
+
+
 @pytest.mark.parametrize(
     ("path", "message"),
     [
