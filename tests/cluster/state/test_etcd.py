@@ -16,9 +16,10 @@ from novacron.cluster.state.errors import (
     StateAwayError,
     StateCompactedError,
     StateFullError,
+    StateUnknownError,
 )
 from novacron.cluster.state.etcd.access import outside_members
-from novacron.cluster.state.etcd.connection import Address
+from novacron.cluster.state.etcd.connection import Address, read_answer
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.voters.handover import move
@@ -141,3 +142,58 @@ async def test_a_file_that_lost_its_last_changes_gives_greater_tokens(tmp_path: 
     assert entry.revision > token
     await state.close()
     await trio.lowlevel.checkpoint()
+
+
+async def test_an_answer_in_plain_text_is_repeated() -> None:
+    cluster = EtcdCluster(1, "--enable-grpc-gateway=false")
+    member = Member(Address(cluster.members[0].url))
+    try:
+        cluster.members[0].start()
+        with trio.fail_after(60):
+            while True:
+                with pytest.raises(StateAwayError) as raised:
+                    await member.standing()
+                if "HTTP status" in raised.value.why:
+                    break
+                await trio.sleep(0.05)  # It does not listen yet.
+        assert "404 page not found" in raised.value.why
+        stream = await member.watch({})
+        with pytest.raises(StateAwayError, match="404 page not found"):
+            await stream.next()
+        await stream.aclose()
+    finally:
+        await member.aclose()
+        cluster.close()
+
+
+@pytest.mark.parametrize(("status", "body"), [(502, b"<h1>Bad Gateway</h1>"), (200, b"7")])
+def test_a_change_may_have_been_made_behind_a_proxy_that_fails(status: int, body: bytes) -> None:
+    with pytest.raises(StateUnknownError, match=body.decode()):
+        read_answer("http://etcd", status, body)
+
+
+async def test_a_login_that_a_change_of_roles_has_outdated_is_renewed(tmp_path: Path) -> None:
+    password, key = tmp_path / "password", tmp_path / "key"
+    password.touch(mode=0o600)
+    password.write_text("secret")
+    key.write_text("signs the tokens")
+    # Unlike etcd's simple tokens, a JWT carries the revision of the users and roles.
+    with EtcdCluster(1, f"--auth-token=jwt,priv-key={key},sign-method=HS256") as etcd:
+        (server,) = etcd.members
+        for path, body in (
+            ("auth/user/add", {"name": "root", "password": "secret"}),
+            ("auth/role/add", {"name": "root"}),
+            ("auth/user/grant", {"user": "root", "role": "root"}),
+            ("auth/enable", {}),
+        ):
+            assert "error" not in server.ask(path, body)
+        settings = AssSettings(endpoints=(server.url,), user="root", password=f"file:{password}")
+        (member,) = outside_members(settings)
+        await found_state(member)
+        store = StateClient("node", lambda: [EtcdEngine(member)])
+        await store.put("a", b"1")
+        login = member.connections.headers
+        await member.ask("auth/role/add", {"name": "another"})
+        await store.put("a", b"2")
+        assert member.connections.headers != login
+        await member.aclose()

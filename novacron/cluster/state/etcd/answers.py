@@ -19,6 +19,14 @@ from novacron.cluster.state.errors import (
     VoterRefusedError,
 )
 
+STALE_LOGIN: Final = (
+    "invalid auth token",
+    # A JWT after a change to any user or role; the second is how early releases of 3.4 and 3.5 say it.
+    "revision of auth store is old",
+    "revision in header is old",
+)
+"""Refusals that a new login cures."""
+
 _KINDS: Final[tuple[tuple[str, type[StateError], str], ...]] = (
     (
         "database space exceeded",
@@ -45,7 +53,7 @@ _KINDS: Final[tuple[tuple[str, type[StateError], str], ...]] = (
     ("no leader", StateAwayError, ""),
     ("not supported for learner", StateAwayError, ""),
     ("too many requests", StateAwayError, ""),
-    ("invalid auth token", StateAwayError, ""),
+    *((part, StateAwayError, "") for part in STALE_LOGIN),
 )
 
 

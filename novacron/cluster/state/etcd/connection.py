@@ -5,6 +5,7 @@ A request has a connection to itself, for as long as it takes; those that are id
 
 from __future__ import annotations
 
+import contextlib
 import json
 import socket
 import ssl
@@ -22,6 +23,7 @@ from novacron.unix_sockets import connect
 CONNECT_WITHIN: Final = 2.0
 CHUNK: Final = 256 * 1024
 MOST_IDLE: Final = 64
+MAX_QUOTED_BYTES: Final = 300
 
 JsonObject = dict[str, Any]
 Headers = Sequence[tuple[bytes, bytes]]
@@ -117,6 +119,28 @@ LOST: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.
 """The exceptions of a broken connection."""
 
 
+def read_answer(url: str, status: int, body: bytes) -> JsonObject:
+    """The JSON object in *body*. etcd refuses in plain text what does not reach its gateway, and so
+    does a proxy.
+
+    Raises:
+      StateAwayError: the request was refused in plain text, which the error repeats.
+      StateUnknownError: the same, with a status that does not say whether it was carried out.
+    """
+    with contextlib.suppress(ValueError):
+        answer = json.loads(body or b"{}")
+        if isinstance(answer, dict):
+            return answer
+    text = " ".join(body[:MAX_QUOTED_BYTES].decode(errors="replace").split())
+    kind = StateAwayError if 300 <= status < 500 else StateUnknownError
+    raise kind(
+        url,
+        why=f"the answer is not JSON (HTTP status {status}): {text}",
+        remedy="run etcd with --enable-grpc-gateway=true; with etcd's authentication on, use a "
+        "client certificate without a common name",
+    )
+
+
 class Connections:
     """The connections to one member."""
 
@@ -149,7 +173,7 @@ class Connections:
             self._idle.append(connection)
         else:
             await connection.aclose()
-        return status, json.loads(answer or b"{}")
+        return status, read_answer(self.address.url, status, answer)
 
     async def dial(self) -> Connection:
         """Raises StateAwayError."""

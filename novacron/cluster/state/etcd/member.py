@@ -6,14 +6,15 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from novacron.cluster.state.errors import StateAwayError, StateCompactedError
-from novacron.cluster.state.etcd.answers import failure
+from novacron.cluster.state.errors import StateAwayError, StateCompactedError, StateUnknownError
+from novacron.cluster.state.etcd.answers import STALE_LOGIN, failure
 from novacron.cluster.state.etcd.connection import (
     LOST,
     Address,
     Connection,
     Connections,
     JsonObject,
+    read_answer,
 )
 from novacron.record import Record
 
@@ -69,7 +70,7 @@ class Member:
         status, answer = await self.connections.ask(f"/v3/{path}", body)
         if status != _OK:
             error = failure(self.name, status, answer)
-            if "invalid auth token" in error.why:
+            if any(part in error.why for part in STALE_LOGIN):
                 self.connections.headers = ()
             raise error
         return answer
@@ -81,14 +82,14 @@ class Member:
             # Without it a member that has lost the majority says nothing for ever.
             headers = [*self.connections.headers, (b"grpc-metadata-hasleader", b"true")]
             data = json.dumps({"create_request": body}).encode()
-            await connection.begin("/v3/watch", data, headers)
+            status = await connection.begin("/v3/watch", data, headers)
         except LOST as exc:
             await connection.aclose()
             raise StateAwayError(self.name, why=str(exc)) from exc
         except BaseException:
             await connection.aclose()
             raise
-        return Stream(self.name, connection)
+        return Stream(self.name, connection, status)
 
     async def aclose(self) -> None:
         await self.connections.aclose()
@@ -155,8 +156,9 @@ class Member:
 class Stream:
     """The answers to one request that has many: a line of JSON each."""
 
-    def __init__(self, name: str, connection: Connection) -> None:
+    def __init__(self, name: str, connection: Connection, status: int) -> None:
         self.name = name
+        self._status = status
         self._connection = connection
         self._buffer = bytearray()
         self._searched = 0
@@ -175,7 +177,11 @@ class Stream:
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
         self._searched = 0
-        found: JsonObject = json.loads(line)
+        try:
+            found = read_answer(self.name, self._status, line)
+        except StateUnknownError as exc:
+            # A watch changes nothing, so its outcome is never in doubt.
+            raise StateAwayError(self.name, why=exc.why, remedy=exc.remedy) from exc
         if "error" in found:
             error = failure(self.name, _OK, found["error"])
             if isinstance(error, StateCompactedError):
