@@ -76,6 +76,8 @@ class About(Record):
     """Whether it decides who votes."""
     next: str
     """The condition that it waits for before it adds voters."""
+    failure: str = ""
+    """Why its etcd cannot start or keeps exiting. Older releases do not say."""
 
 
 class Seating(Record):

@@ -12,7 +12,7 @@ import trio
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Engine
-from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.errors import StateError, VoterError
 from novacron.cluster.state.etcd.access import outside_members
 from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
@@ -113,6 +113,9 @@ class Service:
             **self._gossip.exchange.handlers,
         }
         self._serves = False
+        self._found_failure = ""
+        """Why etcd did not answer when the state was to move into it."""
+        self._crl_failure = ""
         self._idle_since: float | None = None
         """Since when the node's etcd serves nobody."""
         self._nursery: trio.Nursery | None = None
@@ -275,6 +278,7 @@ class Service:
         """See what has changed on this host, and keep its etcd well."""
         while True:
             if self.voter.running:
+                await self._update_crl()
                 try:
                     standing = await self.voter.member.standing()
                     self._serves = standing.leader != 0
@@ -288,6 +292,17 @@ class Service:
             await trio.sleep(LOOK_EVERY if self._serves or not self.voter.running else 0.2)
             self.ability = await trio.to_thread.run_sync(self._abilities.find)
 
+    async def _update_crl(self) -> None:
+        """Also without a quorum: a revoked peer must be refused then, too."""
+        try:
+            await trio.to_thread.run_sync(self.voter.update_crl)
+        except OSError as exc:
+            if exc.strerror != self._crl_failure:
+                logger.warning("cannot give etcd the current revocation list: %s", exc)
+            self._crl_failure = exc.strerror or ""
+        else:
+            self._crl_failure = ""
+
     def _turn(self) -> int:
         keepers = self.keepers.current
         nodes = keepers.nodes if keepers is not None else ()
@@ -297,11 +312,23 @@ class Service:
     def trouble(self) -> str:
         """Why this node cannot keep the state as it should; empty where it does, or need not."""
         keepers = self.keepers.current
-        if keepers is None or self.file is not None or self.node_id not in keepers.nodes:
+        if self.file is not None:
+            failure = self._etcd_failure()
+            return f"etcd of this node does not run: {failure}" if failure else ""
+        if keepers is None or self.node_id not in keepers.nodes:
             return ""
         if self.voter.running:
             return "" if self._serves else "the voters that are reached are no majority"
-        return f"etcd of this node does not run: {self.voter.failure or 'it is just starting'}"
+        return f"etcd of this node does not run: {self._etcd_failure() or 'it is just starting'}"
+
+    def _etcd_failure(self) -> str:
+        """Why this node's etcd cannot start or keeps exiting; empty where it runs, or need not."""
+        if self.file is not None:
+            return self.voter.failure or self._found_failure
+        keepers = self.keepers.current
+        if keepers is not None and self.node_id in keepers.nodes and self.voter.seating is None:
+            return f"its data is missing from {self.voter.directory}"
+        return self.voter.failure
 
     async def _leave(self) -> None:
         """A member that was taken out while its node was away ends as soon as it is started, for ever."""
@@ -358,6 +385,7 @@ class Service:
             state,
             self.growth.leads,
             self.growth.coming if self.growth.leads else "",
+            self._etcd_failure(),
         )
 
     def name_of(self, node_id: str) -> str:
@@ -394,7 +422,12 @@ class Service:
         url = self.ability.url
         seating = Seating(url, f"{self.node_id}={url}", True, 0)
         await self._sit(seating)
-        await self.voter.wait_started()
+        try:
+            await self.voter.wait_started()
+        except VoterError as exc:
+            self._found_failure = f"no answer ({exc.why})"
+            raise
+        self._found_failure = ""
         await self.voter.note(seating._replace(id=(await self.voter.member.standing()).id))
         embedded.frozen = True
         try:

@@ -18,22 +18,25 @@ _ALONE = "the state lies in a file of one node, which knows no other"
 
 
 async def describe(service: Service) -> JsonObject:
-    view = await (_outside(service) if service.outside else _among_nodes(service))
+    view, failures = (
+        (await _outside(service), []) if service.outside else await _among_nodes(service)
+    )
     if service.mode.why_gossip:
-        return {**view, "mode": "gossip", "why": service.mode.why_gossip}
-    if view["mode"] == "raft" and (others := await service.mode.others_in_gossip()):
+        view |= {"mode": "gossip", "why": service.mode.why_gossip}
+    elif view["mode"] == "raft" and (others := await service.mode.others_in_gossip()):
         names = ", ".join(sorted(map(service.name_of, others)))
-        return {**view, "mode": "hybrid", "why": f"{view['why']}; in gossip mode: {names}"}
-    return view
+        view |= {"mode": "hybrid", "why": f"{view['why']}; in gossip mode: {names}"}
+    return view | {"why": "; ".join([view["why"], *failures])}
 
 
-async def _among_nodes(service: Service) -> JsonObject:
+async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
+    """The view, and a sentence for each node whose etcd should run and fails."""
     rows = service.network.nodes()
     names = {row["node_id"]: row["name"] or row["node_id"][:8] for row in rows}
     keepers = service.keepers.current
     if keepers is None:
         if service.embedded is None:
-            return _view("unknown", "no node has said yet where the state lies", [], [], "", "")
+            return _view("unknown", "no node has said yet where the state lies", [], [], "", ""), []
         why = _ALONE if len(rows) < 2 else _unfounded(service)
         keepers = Keepers(0, 0, "embedded", (service.node_id,))
     elif keepers.engine == "embedded":
@@ -48,7 +51,12 @@ async def _among_nodes(service: Service) -> JsonObject:
         for node in seated
     ]
     leader = _leader(keepers, seats, said)
-    return _view(
+    failures = [
+        f"etcd on {names.get(node, node[:8])} fails: {said[node].failure}"
+        for node in seated
+        if node in said and said[node].failure
+    ]
+    view = _view(
         "raft" if keepers.engine == "etcd" else "embedded",
         why,
         [_row(seat, names, said.get(seat.node), leader) for seat in seats],
@@ -56,6 +64,7 @@ async def _among_nodes(service: Service) -> JsonObject:
         loss(seats, names, len(others)),
         next((about.next for about in said.values() if about.leads and about.next), ""),
     )
+    return view, failures
 
 
 def _unfounded(service: Service) -> str:

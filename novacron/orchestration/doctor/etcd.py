@@ -13,9 +13,7 @@ import trio
 from novacron.cluster.state.voters.process import PACKAGE, guarded
 from novacron.component import JsonObject
 from novacron.orchestration.doctor.findings import (
-    NODE_UNIT,
     Finding,
-    drop_in,
     failed,
     ok,
     skipped,
@@ -61,13 +59,6 @@ async def _check_program() -> Finding:
         version = await installed_version()
     except OSError as exc:
         summary = f"the node cannot execute etcd, so it cannot vote: {exc}"
-        if "setpriv" in str(exc) and "not permitted" in str(exc):
-            return failed(
-                "etcd.sandbox",
-                summary,
-                "allow the system call that setpriv needs",
-                *drop_in(NODE_UNIT, "etcd", "SystemCallFilter=capset"),
-            )
         return failed("etcd.broken", summary, "reinstall it", f"apt install --reinstall {PACKAGE}")
     if version is None:
         return warning(

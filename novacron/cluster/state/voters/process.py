@@ -14,6 +14,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from pathlib import Path
 from typing import Final
@@ -24,7 +25,8 @@ from novacron.cluster.state.errors import StateError, VoterError
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.messages import Seating
-from novacron.durable import make_directory, write_durably
+from novacron.cluster.state.voters.exit_reason import describe_exit
+from novacron.durable import make_directory, write_atomically, write_durably
 from novacron.record import Record
 from novacron.security import Security
 
@@ -37,6 +39,10 @@ STARTED_WITHIN: Final = 30.0
 LONGEST_PAUSE: Final = 30.0
 STOPPED_WITHIN: Final = 4.0
 LOG_BYTES: Final = 4 * 1024**2
+STABLE_AFTER_SECONDS: Final = 5.0
+"""An etcd that has run this long has got over its last failure."""
+_EXEC_CHILD: Final = Path(__file__).with_name("exec_child.py")
+_CRL: Final = "crl.der"
 _SOCKET: Final = "client:1"
 """etcd 3.4 takes no path: it makes a file of this name in the directory where it runs."""
 
@@ -48,8 +54,8 @@ class Files(Record):
     private_key: str
     authorities: bytes
     """PEM."""
-    revocations: str
-    """Path; empty where nothing was revoked."""
+    revocations: bool
+    """Whether anything was revoked. etcd reads the list anew for each connection."""
 
 
 class Voter:
@@ -71,8 +77,9 @@ class Voter:
         self._outdated_since: float | None = None
         self._ended = trio.Event()
         self._ended.set()
-        self.failure = ""
-        """Why it does not run, where it should."""
+        self._failure = ""
+        self._started_at = 0.0
+        self._written_crl = b""
 
     @property
     def seating(self) -> Seating | None:
@@ -87,6 +94,12 @@ class Voter:
     @property
     def running(self) -> bool:
         return self._pid is not None
+
+    @property
+    def failure(self) -> str:
+        """Why etcd cannot start or keeps exiting; empty once it stays up."""
+        stable = self.running and time.monotonic() - self._started_at > STABLE_AFTER_SECONDS
+        return "" if stable else self._failure
 
     @property
     def lost(self) -> bool:
@@ -107,6 +120,7 @@ class Voter:
     async def unseat(self) -> None:
         """Keep no state any more. Harmless when repeated."""
         await self.stop()
+        self._failure = ""
         await trio.to_thread.run_sync(lambda: shutil.rmtree(self.directory, ignore_errors=True))
 
     async def run(self, *, alone: bool = False) -> None:
@@ -128,12 +142,14 @@ class Voter:
                 except (OSError, StateError) as exc:
                     said = str(exc)
                 await self.member.aclose()
+                if trio.current_time() - began > STABLE_AFTER_SECONDS:
+                    self._failure = ""
                 if self._stopping.is_set():
                     return
                 if self._again:
                     self._again = False
                     continue
-                self.failure = said
+                self._failure = said
                 logger.warning("etcd of this node has ended (%s) and is started again", said)
                 if trio.current_time() - began > LONGEST_PAUSE:
                     pause = 0.5
@@ -192,6 +208,23 @@ class Voter:
             self._outdated_since = now
         return now - self._outdated_since
 
+    def update_crl(self) -> None:
+        """Keep etcd's copy of the revocation list current. Blocks.
+
+        The copy is DER: from 3.6 on etcd reads no PEM there, and refuses every peer instead.
+
+        Raises:
+          OSError: the copy cannot be written.
+        """
+        pem = self._security.certificates.revocations.current.pem
+        path = self.directory / _CRL
+        if pem and (pem != self._written_crl or not path.exists()):
+            from cryptography import x509
+            from cryptography.hazmat.primitives.serialization import Encoding
+
+            write_atomically(path, x509.load_pem_x509_crl(pem).public_bytes(Encoding.DER))
+            self._written_crl = pem
+
     def trim_log(self) -> None:
         """Keep its log from growing for ever. Blocks."""
         with contextlib.suppress(OSError):
@@ -222,7 +255,7 @@ class Voter:
         write_durably(self._place, json.dumps(seating._asdict()).encode())
 
     def _live(self, seating: Seating, alone: bool) -> str:
-        """Run etcd until it ends; how it did. setpriv has the kernel end it with the thread that has
+        """Run etcd until it ends; how it did. The kernel ends it with the thread that has
         started it, and so with the node, however that ends."""
         if self.lost:
             raise VoterError(
@@ -235,22 +268,25 @@ class Voter:
             raise missing()
         files = self._files = self._present_files()
         (self.directory / "ca.pem").write_bytes(files.authorities)
-        argv = [program, *self._arguments(seating, files)]
+        self.update_crl()
+        argv = [os.path.abspath(program), *self._arguments(seating, files)]
         if alone:
             argv.append("--force-new-cluster")
         argv = guarded(argv)
         with contextlib.suppress(FileNotFoundError):
             (self.directory / _SOCKET).unlink()
         with self._log.open("ab") as log:
+            log_offset = log.tell()
             process = subprocess.Popen(
                 argv, cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
+        self._started_at = time.monotonic()
         self._pid = process.pid
         try:
             status = process.wait()
         finally:
             self._pid = None
-        return f"status {status}" if status >= 0 else f"signal {-status}"
+        return describe_exit(status, self._log, log_offset)
 
     def _arguments(self, seating: Seating, files: Files) -> list[str]:
         found = {
@@ -274,18 +310,17 @@ class Voter:
             "log-level": "warn",
         }
         if files.revocations:
-            found["peer-crl-file"] = files.revocations
+            found["peer-crl-file"] = _CRL
         return [f"--{name}={value}" for name, value in found.items()]
 
     def _present_files(self) -> Files:
         certificates = self._security.certificates
         files = certificates.material
-        revocations = certificates.revocations
         return Files(
             str(files.certificate.absolute()),
             str(files.private_key.absolute()),
             only_certificates(certificates.material.trusted[0]),
-            str(revocations.path.absolute()) if revocations.current.pem else "",
+            bool(certificates.revocations.current.pem),
         )
 
     def _signal(self, number: int) -> None:
@@ -301,8 +336,7 @@ _THREADS: Final = trio.CapacityLimiter(64)
 
 def guarded(argv: list[str]) -> list[str]:
     """The command that runs *argv* so that it ends with the thread that starts it."""
-    guard = shutil.which("setpriv")
-    return [guard, "--pdeathsig", "TERM", *argv] if guard else argv
+    return [sys.executable, "-I", "-S", str(_EXEC_CHILD), str(os.getpid()), *argv]
 
 
 def missing() -> VoterError:

@@ -1,0 +1,54 @@
+"""Why etcd exited, in its own words."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import Any, Final
+
+TAIL_BYTES: Final = 64 * 1024
+MAX_REASON_CHARACTERS: Final = 300
+
+
+def describe_exit(status: int, log: Path, offset: int) -> str:
+    """The exit *status*, with the reason that etcd wrote to *log* behind *offset*. Blocks."""
+    if status < 0:
+        # What it logged last has nothing to do with a kill.
+        return f"killed by signal {-status}"
+    try:
+        with log.open("rb") as file:
+            size = file.seek(0, os.SEEK_END)
+            # The log may have been truncated since.
+            file.seek(max(offset if offset <= size else 0, size - TAIL_BYTES))
+            reason = exit_reason(file.read().decode(errors="replace"))
+    except OSError:
+        reason = ""
+    return f"exit status {status}: {reason}" if reason else f"exit status {status}"
+
+
+def exit_reason(output: str) -> str:
+    """etcd logs lines of JSON. Only Go's runtime and the parser of flags write plain text, in which the
+    cause comes first and a stack trace or the usage follows."""
+    fatal, plain, errors = "", "", ""
+    for line in filter(None, map(str.strip, output.splitlines())):
+        record = _record(line)
+        if record is None:
+            # A line of JSON may have lost its beginning.
+            if not plain and not line.endswith("}"):
+                plain = line
+            continue
+        text = ": ".join(str(record[key]) for key in ("msg", "error") if key in record)
+        if record.get("level") in ("fatal", "panic"):
+            fatal = text
+        elif "error" in record:
+            errors = text
+    return " ".join((fatal or plain or errors).split())[:MAX_REASON_CHARACTERS]
+
+
+def _record(line: str) -> dict[str, Any] | None:
+    try:
+        record = json.loads(line)
+    except ValueError:
+        return None
+    return record if isinstance(record, dict) else None
