@@ -24,6 +24,8 @@ from novacron.retry import RetryPolicy
 from tests.boot.fakes import Fake, Stage, define
 from tests.leaks import leak_check
 
+pytestmark = pytest.mark.slow
+
 PHASES = tuple(Phase)
 POINTS = ("before", "during", "after_ready", "in_stop")
 FAULTS = (

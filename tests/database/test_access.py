@@ -79,6 +79,7 @@ def test_another_user_with_access_can_boot(public: Path) -> None:
     assert boot_as_nobody(public) == "opened\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [0o000, 0o444, 0o222])
 def test_a_file_without_access_names_user_owner_and_mode(public: Path, mode: int) -> None:
     before = file_of(public).read_bytes()
@@ -94,6 +95,7 @@ def test_a_file_without_access_names_user_owner_and_mode(public: Path, mode: int
     assert kept(public) == [], "what cannot be read is not damaged"
 
 
+@pytest.mark.slow
 def test_a_directory_without_access_is_named(public: Path) -> None:
     file_of(public).parent.chmod(0o555)
     said = boot_as_nobody(public)

@@ -88,6 +88,7 @@ def crash_everywhere(source: Path, work: Path) -> list[list[object]]:
     return results
 
 
+@pytest.mark.slow
 def test_a_first_boot_can_be_killed_anywhere(tmp_path: Path) -> None:
     for _first, _second, boxes, files in crash_everywhere(tmp_path / "none", tmp_path):
         assert boxes == []

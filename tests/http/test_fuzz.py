@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,6 +13,8 @@ from novacron import observe
 from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpServer, Limits
 from novacron.http.asgi import Receive, Scope, Send, respond
+
+pytestmark = pytest.mark.slow
 
 pieces = st.sampled_from(
     [

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import trio
 
 from novacron.network.session import PeerSession
@@ -14,6 +15,8 @@ from novacron.network.tcp_tls import TlsDialer
 from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from tests.network.authority import Authority, Certificates, node_id
+
+pytestmark = pytest.mark.slow
 
 SESSIONS = 150
 BOUND = 96 * 1024

@@ -92,6 +92,7 @@ async def trouble(proxy: Proxy, cluster: Cluster, name: str, chance: random.Rand
                 await trio.to_thread.run_sync(cluster.server.psql, end.format("pg_cancel_backend"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_what_was_said_of_each_change_is_what_became_of_it(
     cluster: Cluster, seed: int

@@ -106,6 +106,7 @@ async def test_a_stopped_machine_has_them_at_its_next_start(host):
         assert state(parts, "web")["state"] == "running"
 
 
+@pytest.mark.slow
 async def test_a_guest_that_does_not_let_go_keeps_its_disk(host, monkeypatch):
     async with host.running() as parts:
         await boot(parts, disk_bytes=MIB)

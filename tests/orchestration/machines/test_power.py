@@ -37,6 +37,7 @@ async def test_a_machine_without_its_sockets_is_not_taken_for_stopped(host):
         assert state(parts, "web")["state"] == "stopped"
 
 
+@pytest.mark.slow
 async def test_one_stopped_process_holds_up_no_list_and_is_named(host):
     async with host.running() as parts:
         await create(parts, "web")
