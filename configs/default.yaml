@@ -626,6 +626,10 @@ vm:
   # outlives it.
   # Accepts text, or null.
   launcher: null
+  # Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them
+  # itself, which takes root or CAP_NET_ADMIN.
+  # Accepts text, or null.
+  network_service: null
   # User that QEMU runs as where the node runs as root. Unset: novacron-vm if there is one, else
   # nobody, if that user can reach the data directory.
   # Accepts text, or null.

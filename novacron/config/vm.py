@@ -51,6 +51,10 @@ class VmSettings(Section):
         None,
         description="Socket of a launcher that a service manager runs. Unset: the node starts its own, which outlives it.",
     )
+    network_service: FilePath | None = Field(
+        None,
+        description="Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them itself, which takes root or CAP_NET_ADMIN.",
+    )
     user: str | None = Field(
         None,
         max_length=32,

@@ -18,7 +18,8 @@ from novacron.record import Record
 from novacron.unix_sockets import listener_pid
 from novacron.vm.description import Disk, Hardware, Image, Machine
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
-from novacron.vm.qemu import allowances, bridge, command_line, error_log, processes
+from novacron.vm.networks.bridges import Bridges
+from novacron.vm.qemu import allowances, command_line, error_log, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Surroundings
 from novacron.vm.qemu.cpu_probe import CpuProbe
@@ -58,6 +59,7 @@ class Hypervisor:
         self._on_change = on_change
         self._installed = Installed(settings.qemu)
         self._launcher = Launcher(settings, data)
+        self._bridges = Bridges(settings)
         self.accelerator: Accelerator | None = None
         """Known once :meth:`facts` was asked."""
         self._probing = trio.Lock()
@@ -150,7 +152,11 @@ class Hypervisor:
             await self._launcher.ensure()
         taps: list[int] = []
         try:
-            taps.extend(bridge.open_tap(nic.bridge) for nic in machine.nics if nic.bridge)
+            for nic in machine.nics:
+                if nic.bridge:
+                    # One by one, so that the earlier ones are closed when a later one fails.
+                    tap = await self._bridges.open_tap(nic.bridge)
+                    taps.append(tap)
             child = await self._launcher.start(
                 Launch(
                     id=machine.id,

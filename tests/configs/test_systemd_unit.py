@@ -155,3 +155,21 @@ def test_only_a_host_that_shuts_down_loses_its_guests(
     command = shlex.split(settings(path)["ExecStop"][0].replace("$$", "$"))
     said = subprocess.check_output(command, env={"PATH": str(tmp_path)}, text=True)
     assert (f"novacron node {action}" in said) == (system == "stopping")
+
+
+def test_the_network_service_comes_with_the_node_and_has_one_capability(tmp_path: Path) -> None:
+    shipped = UNIT.with_name("novacron-network.service")
+    unit = tmp_path / shipped.name
+    unit.write_text(shipped.read_text().replace("/opt/novacron/bin/python", "/bin/true"))
+    result = analyze("verify", "--man=no", str(unit))
+    assert (result.returncode, result.stderr) == (0, "")
+    found, node = settings(shipped), settings()
+    assert found["CapabilityBoundingSet"] == ["CAP_NET_ADMIN"]
+    assert found["DeviceAllow"] == ["/dev/net/tun rw"]
+    assert shipped.name in " ".join(node["Wants"]).split()
+    user, path, arguments = found["ExecStart"][0].partition(" --allow ")[2].split()
+    assert [user] == node["User"]
+    assert f"NOVACRON_VM__NETWORK_SERVICE={path}" in node["Environment"]
+    # Both find vm.bridges in the same places.
+    assert node["ExecStart"][0].endswith(arguments)
+    assert found["EnvironmentFile"] == node["EnvironmentFile"]

@@ -9,15 +9,40 @@ import socket
 import struct
 from typing import Final
 
-from novacron.orchestration.doctor.findings import NETWORK_UNIT, Finding, failed, from_error, ok
+from novacron import __version__
+from novacron.orchestration.doctor.findings import (
+    NETWORK_UNIT,
+    Finding,
+    failed,
+    from_error,
+    ok,
+    warning,
+)
 from novacron.vm.errors import VmError
-from novacron.vm.qemu.bridge import open_tap
+from novacron.vm.networks.bridges import Bridges
+from novacron.vm.networks.client import NetworkService
 
 _SIOCGIFFLAGS: Final = 0x8913
 _IFF_UP: Final = 0x1
 
 
-async def check_bridge(name: str) -> Finding:
+async def check_network_service(service: NetworkService) -> Finding:
+    restart = f"systemctl restart {NETWORK_UNIT}"
+    try:
+        status = await service.ping()
+    except VmError as exc:
+        return from_error("network_service.unusable", exc, "restart it", restart)
+    if status.version != __version__:
+        return warning(
+            "network_service.outdated",
+            f"the network service runs NovaCron {status.version}, and the node {__version__}",
+            "restart it; VMs keep running",
+            restart,
+        )
+    return ok(f"allows {', '.join(status.bridges) or 'no bridge'}")
+
+
+async def check_bridge(bridges: Bridges, name: str) -> Finding:
     quoted = shlex.quote(name)
     try:
         socket.if_nametoindex(name)
@@ -31,7 +56,7 @@ async def check_bridge(name: str) -> Finding:
         )
     try:
         # The tap device disappears with its descriptor.
-        os.close(open_tap(name))
+        os.close(await bridges.open_tap(name))
     except VmError as exc:
         return from_error(
             "bridge.no_tap",

@@ -8,6 +8,7 @@ import platform
 import re
 import time
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
@@ -33,6 +34,8 @@ from novacron.orchestration.doctor.trial_vm import CLEANUP_SECONDS, TrialVm
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.networks.bridges import Bridges
+from novacron.vm.networks.client import NetworkService
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
 
@@ -116,8 +119,11 @@ class Doctor:
                 settings.reserved_disk_bytes,
                 unit,
             )
+        if settings.bridges and settings.network_service:
+            service = NetworkService(Path(settings.network_service))
+            checks["network-service"] = partial(bridges.check_network_service, service)
         for name in settings.bridges:
-            checks[f"bridge {name}"] = partial(bridges.check_bridge, name)
+            checks[f"bridge {name}"] = partial(bridges.check_bridge, Bridges(settings), name)
         return checks
 
     async def _check_node(self) -> Finding:

@@ -15,8 +15,8 @@ from novacron.orchestration.tasks.queue import Running, Task, Tasks
 from novacron.vm.cloud_init.seed import seed_files, write_seed
 from novacron.vm.description import Machine
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.networks.bridges import check_bridge
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.bridge import check_bridge
 from novacron.vm.qemu.installation import firmware
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import needed

@@ -1,0 +1,59 @@
+"""The bridges that the network service allows: it reads ``vm.bridges`` itself, not trusting the node."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from novacron.config import options
+from novacron.config.errors import ConfigUnreadableError
+from novacron.config.layers import Layers
+from novacron.config.validation import validate_layer
+from novacron.vm.errors import VmUnavailableError
+
+_KEY = ("vm", "bridges")
+
+
+def allowed_bridges(node_arguments: Sequence[str]) -> list[str]:
+    """As a node with these arguments and this environment would find them now. A mistake in another
+    key does not count: it must not keep a running node from restarting a VM.
+
+    Raises VmUnavailableError: the configuration cannot be read, or this key is invalid.
+    """
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False, exit_on_error=False)
+    options.add_configuration_options(parser)
+    layers = Layers()
+    try:
+        args, _ = parser.parse_known_args(node_arguments)
+        for file in options.named_files(args, os.environ) or options.usual_file(os.F_OK):
+            layers.add_file(Path(file))
+    except argparse.ArgumentError as exc:
+        raise VmUnavailableError(
+            "the network service cannot read the node's arguments",
+            why=str(exc),
+            remedy="correct NOVACRON_ARGS in /etc/novacron/environment, and restart the node",
+        ) from exc
+    except ConfigUnreadableError as exc:
+        raise VmUnavailableError(
+            f"the network service {exc.what}",
+            why=exc.why,
+            remedy="keep the file in /etc/novacron, readable for the group novacron: "
+            "chgrp novacron FILE; chmod g+r FILE",
+        ) from exc
+    layers.add_environment(os.environ, warn=False)
+    layers.add_overrides(options.overrides_from(args))
+    entry = layers.merged({}).get(_KEY)
+    # A problem without a key is one of a whole file, which may be the one that names the bridges.
+    problems = [problem for problem in layers.problems if problem.key in ("", ".".join(_KEY))]
+    if entry is not None:
+        problems += validate_layer({_KEY: entry})
+    if problems:
+        raise VmUnavailableError(
+            "the network service cannot tell which bridges are allowed",
+            why=f"{problems[0].source}: {problems[0].message}",
+            remedy="correct the configuration; `novacron config check` shows the mistake",
+            key="vm.bridges",
+        )
+    return [] if entry is None else list(entry.value)

@@ -1,0 +1,92 @@
+"""What the node and the network service say to each other.
+
+A connection carries one request and one response, each a JSON object in one packet. A request is
+``{"kind": KIND, FIELD: VALUE, …}``. A response is ``{"result": {…}}``, perhaps with a descriptor, or
+``{"error": {…}}``. Requests are read strictly: a service that ignored a field, such as a filter, would do
+less than it was asked and report success. Results may grow.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, ClassVar, get_args, get_type_hints
+
+from novacron.errors import NovaCronError
+from novacron.record import Record
+from novacron.vm.errors import VmInvalidError, VmUnavailableError
+
+UNIT = "novacron-network.service"
+LONGEST_MESSAGE_BYTES = 65536
+
+
+class Ping(Record):
+    """Answered with :class:`Status`."""
+
+    kind: ClassVar[str] = "ping"
+
+
+class OpenTap(Record):
+    """Answered with the descriptor of a new tap."""
+
+    kind: ClassVar[str] = "open_tap"
+    bridge: str
+
+
+Request = Ping | OpenTap
+
+
+class Status(Record):
+    version: str
+    """The release that the service runs."""
+    bridges: list[str]
+    """Those that it allows."""
+
+
+def encode_request(request: Request) -> bytes:
+    return json.dumps({"kind": request.kind, **request._asdict()}).encode()
+
+
+def decode_request(packet: bytes) -> Request:
+    """Raises VmUnavailableError: it is no request of this release."""
+    try:
+        fields = json.loads(packet)
+    except (ValueError, RecursionError):
+        fields = None
+    if isinstance(fields, dict):
+        kind = fields.pop("kind", None)
+        given = {name: type(value) for name, value in fields.items()}
+        for record in get_args(Request):
+            types = get_type_hints(record)
+            if record.kind == kind and given == {name: types[name] for name in record._fields}:
+                request: Request = record(**fields)
+                return request
+    raise VmUnavailableError(
+        "the network service does not understand the request",
+        why="it may be of another release than the node",
+        remedy=f"systemctl restart {UNIT}; VMs keep running",
+    )
+
+
+def encode_result(result: dict[str, Any]) -> bytes:
+    return json.dumps({"result": result}).encode()
+
+
+def encode_error(error: NovaCronError) -> bytes:
+    names = ("code", "what", "why", "remedy", "key")
+    return json.dumps({"error": {name: getattr(error, name) for name in names}}).encode()
+
+
+def decode_response(packet: bytes) -> dict[str, Any]:
+    """The result.
+
+    Raises:
+      VmInvalidError, VmUnavailableError: what the service reports.
+      ValueError: it is no response.
+    """
+    match json.loads(packet):
+        case {"result": dict(result)}:
+            return result
+        case {"error": {"code": code, "what": what, "why": why, "remedy": remedy, "key": key}}:
+            kind = VmInvalidError if code == VmInvalidError.code else VmUnavailableError
+            raise kind(what, why=why, remedy=remedy, key=key)
+    raise ValueError("neither a result nor an error")

@@ -1,0 +1,139 @@
+"""The network service: ``python -m novacron.vm.networks.service``, run by novacron-network.service.
+
+It keeps no state and no descriptor of a tap, so it can be restarted under running VMs. Each request
+takes a few system calls, so it serves one at a time, without an event loop.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import logging
+import os
+import pwd
+import socket
+import struct
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NoReturn
+
+from novacron import __version__, exits
+from novacron.errors import NovaCronError
+from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.vm.networks import messages, tap
+from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
+
+log = logging.getLogger("novacron.network-service")
+
+REQUEST_TIMEOUT_SECONDS = 5.0
+"""A client that connects and says nothing holds up the others for no longer."""
+
+_CREDENTIALS = struct.Struct("iII")
+"""struct ucred: pid, uid, gid."""
+
+
+def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, Any], list[int]]:
+    """The result, and the descriptors that go with it. Raises VmError."""
+    # Not at the top: the configuration's schema doubles the memory of a service that most hosts never ask.
+    from novacron.vm.networks.allowed_bridges import allowed_bridges
+
+    allowed = allowed_bridges(node_arguments)
+    match request:
+        case Ping():
+            return Status(__version__, allowed)._asdict(), []
+        case OpenTap(bridge=bridge):
+            if bridge not in allowed:
+                raise _not_allowed(bridge[:64], allowed)
+            descriptor = tap.open_tap(bridge)
+            log.info("created a tap on %s", bridge)
+            return {}, [descriptor]
+
+
+def _not_allowed(bridge: str, allowed: Sequence[str]) -> VmInvalidError:
+    return VmInvalidError(
+        f"cannot connect a VM to {bridge}",
+        why="the network service allows " + (", ".join(allowed) or "no bridge"),
+        remedy="list it in /etc/novacron/novacron.yaml; the service does not see what a drop-in of "
+        "novacron.service sets",
+        key="vm.bridges",
+    )
+
+
+def _check_peer(connection: socket.socket, allowed_uid: int) -> None:
+    """File permissions are not enough: QEMU runs in the node's group."""
+    found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    _, uid, _ = _CREDENTIALS.unpack(found)
+    if uid not in (0, allowed_uid):
+        raise VmUnavailableError(
+            f"the network service refuses user {uid}",
+            why=f"it serves only root and user {allowed_uid}",
+            remedy=f"name the node's user after --allow in {UNIT}",
+        )
+
+
+def _serve_one(connection: socket.socket, allowed_uid: int, node_arguments: Sequence[str]) -> None:
+    """Raises OSError: the client left, or said nothing."""
+    connection.settimeout(REQUEST_TIMEOUT_SECONDS)
+    try:
+        _check_peer(connection, allowed_uid)
+        request = messages.decode_request(connection.recv(messages.LONGEST_MESSAGE_BYTES))
+        result, descriptors = respond(request, node_arguments)
+    except NovaCronError as exc:
+        log.warning("%r", str(exc))
+        connection.send(messages.encode_error(exc))
+        return
+    try:
+        socket.send_fds(connection, [messages.encode_result(result)], descriptors)
+    finally:
+        for descriptor in descriptors:
+            os.close(descriptor)
+
+
+def serve(listener: socket.socket, allowed_uid: int, node_arguments: Sequence[str]) -> NoReturn:
+    while True:
+        connection, _ = listener.accept()
+        with connection, contextlib.suppress(OSError):
+            _serve_one(connection, allowed_uid, node_arguments)
+
+
+def _listen(path: Path) -> socket.socket:
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    if path.is_socket():
+        path.unlink()
+    listener.bind(str(path))
+    # Who gets this far is up to the directory, and who is served to _check_peer.
+    path.chmod(0o666)
+    listener.listen()
+    return listener
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m novacron.vm.networks.service",
+        description="Create tap devices for a NovaCron node that has no privileges.",
+    )
+    parser.add_argument("--allow", required=True, metavar="USER", help="the node's user")
+    parser.add_argument("socket", type=Path, metavar="SOCKET", help="where to listen")
+    parser.add_argument(
+        "node_arguments",
+        nargs=argparse.REMAINDER,
+        metavar="ARGUMENT",
+        help="the node's arguments, of which --config and --set may decide vm.bridges",
+    )
+    args = parser.parse_args()
+    logging.basicConfig(level=logging.INFO, format="%(message)s")
+    try:
+        allowed_uid = pwd.getpwnam(args.allow).pw_uid
+    except KeyError:
+        parser.error(f"there is no user {args.allow}")
+    try:
+        listener = _listen(args.socket)
+    except OSError as exc:
+        log.error("cannot listen on %s: %s", args.socket, exc.strerror or exc)
+        return exits.FAILED
+    serve(listener, allowed_uid, args.node_arguments)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

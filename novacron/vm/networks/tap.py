@@ -1,0 +1,119 @@
+"""Tap devices on bridges of this host. Making one needs ``CAP_NET_ADMIN`` and /dev/net/tun."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import socket
+import struct
+
+from novacron.vm.errors import VmError, VmInvalidError, VmUnavailableError
+
+_TUN_DEVICE = "/dev/net/tun"
+_TUNSETIFF = 0x400454CA
+_IFF_TAP, _IFF_NO_PI, _IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
+_SIOCSIFFLAGS, _IFF_UP, _IFF_MULTICAST = 0x8914, 0x1, 0x1000
+_SIOCGIFMTU, _SIOCSIFMTU = 0x8921, 0x8922
+_SIOCGIFHWADDR, _SIOCSIFHWADDR, _ARPHRD_ETHER = 0x8927, 0x8924, 1
+_SIOCBRADDIF = 0x89A2
+
+# The forms of struct ifreq.
+_FLAGS = struct.Struct("16sH22x")
+_NUMBER = struct.Struct("16si20x")
+_MAC = struct.Struct("16sH6s16x")
+
+
+def check_exists(bridge: str) -> None:
+    """Raises VmInvalidError: this host has no interface of that name."""
+    try:
+        socket.if_nametoindex(bridge)
+    except (OSError, ValueError) as exc:
+        raise VmInvalidError(
+            f"cannot connect a VM to {bridge}",
+            why="this host has no such bridge",
+            remedy=f"create it: ip link add {bridge} type bridge; ip link set {bridge} up",
+            key="vm.bridges",
+        ) from exc
+
+
+def open_tap(bridge: str) -> int:
+    """The descriptor of a new tap on *bridge*, whose MTU and MAC address stay as they are. The tap is
+    gone when the last copy of its descriptor is closed.
+
+    Raises:
+      VmInvalidError: there is no such Linux bridge.
+      VmUnavailableError: this process may not, or the kernel cannot.
+    """
+    check_exists(bridge)
+    descriptor, name = _create()
+    try:
+        _attach(name, bridge.encode())
+    except OSError as exc:
+        os.close(descriptor)
+        raise _not_attached(bridge, exc) from exc
+    return descriptor
+
+
+def _create() -> tuple[int, bytes]:
+    """Descriptor and name."""
+    try:
+        with open(_TUN_DEVICE, "r+b", buffering=0) as device:
+            request = _FLAGS.pack(b"nctap%d", _IFF_TAP | _IFF_NO_PI | _IFF_VNET_HDR)
+            name, _ = _FLAGS.unpack(fcntl.ioctl(device, _TUNSETIFF, request))
+            return os.dup(device.fileno()), name.rstrip(b"\0")
+    except PermissionError as exc:
+        raise VmUnavailableError(
+            "cannot create a tap device",
+            why=f"it takes CAP_NET_ADMIN and access to {_TUN_DEVICE}: {exc.strerror}",
+            remedy="run the node as root, or with this release's systemd units, which include "
+            "novacron-network.service; a container has to be given both",
+        ) from exc
+    except OSError as exc:
+        missing = exc.errno in (errno.ENOENT, errno.ENODEV)
+        raise VmUnavailableError(
+            "cannot create a tap device",
+            why=f"{_TUN_DEVICE}: {exc.strerror}",
+            remedy="run `modprobe tun` on the host and restart the node; a container has to be "
+            "given the device"
+            if missing
+            else "",
+        ) from exc
+
+
+def _attach(tap: bytes, bridge: bytes) -> None:
+    # A socket of any family takes these calls, and the service's unit allows only this one.
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
+
+        def mac_of_bridge() -> bytes:
+            found = fcntl.ioctl(control, _SIOCGIFHWADDR, _MAC.pack(bridge, 0, b""))
+            return bytes(_MAC.unpack(found)[2])
+
+        # Unless its own were set, a bridge has the lowest MTU and the lowest MAC address of its ports.
+        _, mtu = _NUMBER.unpack(fcntl.ioctl(control, _SIOCGIFMTU, _NUMBER.pack(bridge, 0)))
+        fcntl.ioctl(control, _SIOCSIFMTU, _NUMBER.pack(tap, mtu))
+        fcntl.ioctl(control, _SIOCSIFHWADDR, _MAC.pack(tap, _ARPHRD_ETHER, b"\xfe" + os.urandom(5)))
+        before = mac_of_bridge()
+        fcntl.ioctl(
+            control, _SIOCBRADDIF, _NUMBER.pack(bridge, socket.if_nametoindex(tap.decode()))
+        )
+        # A bridge without an uplink would still take the tap's address, and change it whenever that VM
+        # stops: the other guests would lose the host until their ARP entries expire.
+        if any(before) and mac_of_bridge() != before:
+            fcntl.ioctl(control, _SIOCSIFHWADDR, _MAC.pack(bridge, _ARPHRD_ETHER, before))
+        fcntl.ioctl(control, _SIOCSIFFLAGS, _FLAGS.pack(tap, _IFF_UP | _IFF_MULTICAST))
+
+
+def _not_attached(bridge: str, exc: OSError) -> VmError:
+    if exc.errno == errno.EOPNOTSUPP:
+        return VmInvalidError(
+            f"cannot connect a VM to {bridge}",
+            why=f"{bridge} is not a Linux bridge",
+            remedy="name one that `ip link show type bridge` lists",
+            key="vm.bridges",
+        )
+    return VmUnavailableError(
+        f"cannot connect a VM to {bridge}",
+        why=f"the kernel refuses a tap device there: {exc.strerror}",
+        remedy=f"check its MTU and its number of ports: ip -d link show {bridge}",
+    )
