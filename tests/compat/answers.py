@@ -119,12 +119,12 @@ def talk(root: Path) -> Iterator[Talk]:
 def answers(root: Path) -> dict[str, Members]:
     """Every answer of a day with two nodes, in a directory that is empty."""
     with talk(root) as nodes:
-        for part in (_meet, _look, _ask, _move, _keep_tokens, _look_after, _without_a_node):
+        for part in (meet, _look, _ask, _move, _keep_tokens, _look_after, _without_a_node):
             part(nodes)
     return {name: members(*found) for name, found in sorted(nodes.answers.items())}
 
 
-def _meet(nodes: Talk) -> None:
+def meet(nodes: Talk) -> None:
     one, two = nodes.one, nodes.two
     nodes.run(one, "pki init", "--name", "a cluster")
     nodes.start(one)

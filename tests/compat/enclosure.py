@@ -2,8 +2,9 @@
 
 Nodes remember addresses of others and absolute paths of files, some of them hashed or signed. So a
 stored pair of nodes needs the same ones again, on every machine and in any number of test runs at
-once. Each run gets them in a network and a mount namespace of its own, which are gone with it: there
-:data:`ROOT` is the run's own directory, and every port is free.
+once. Each run gets them in namespaces of its own, which are gone with it: there :data:`ROOT` is the
+run's own directory, and every port is free. Launchers and QEMUs, which outlive their node, end with
+the PID namespace.
 """
 
 from __future__ import annotations
@@ -14,18 +15,21 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.integration.node_process import REPOSITORY
 
 ROOT = Path("/media")
 """Every system has this directory, and keeps nothing in it that a node needs."""
 
-_SCRIPT = 'ip link set lo up; mount --bind "$1" "$2"; shift 2; exec "$@"'
+# The shell stays as the namespace's first process, which has to reap orphans.
+_SCRIPT = 'ip link set lo up; hostname host; mount --bind "$1" "$2"; shift 2; "$@"; exit'
 
 
 def _unshare() -> list[str]:
     """Root may do so; others where the kernel lets them be root of a user namespace."""
     user = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
-    return ["unshare", *user, "--mount", "--net"]
+    return ["unshare", *user, "--mount", "--net", "--uts", "--pid", "--kill-child", "--mount-proc"]
 
 
 def obstacle() -> str | None:
@@ -37,6 +41,13 @@ def obstacle() -> str | None:
     if probe.returncode == 0:
         return None
     return f"needs root, or user namespaces for everybody: {probe.stderr.strip()}"
+
+
+def skip_without_enclosure() -> None:
+    """On CI the test goes on, and fails."""
+    why = obstacle()
+    if why is not None and "CI" not in os.environ:
+        pytest.skip(f"these nodes need their own paths and ports: {why}")
 
 
 def run_enclosed(directory: Path, *arguments: str, within: float) -> str:

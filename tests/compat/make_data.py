@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import subprocess
 import sys
 import tempfile
 import time
@@ -18,9 +17,9 @@ from typing import Any
 
 from bench.servers.postgresql import PostgreSQL
 from tests.compat.enclosure import ROOT, run_enclosed
-from tests.compat.stored_data import DATA, look_at, pack
+from tests.compat.stored_data import DATA, expectations, pack, release_name, run_on
 from tests.compat.stored_nodes import NAMES, StoredNode, killed_at_the_end
-from tests.integration.node_process import REPOSITORY, boot_once, wait_until
+from tests.integration.node_process import boot_once, wait_until
 
 _YEAR = 31_622_400
 _SLOW = 300_000
@@ -205,10 +204,7 @@ def make() -> dict[str, Any]:
 
 
 def main() -> None:
-    describe = ["git", "describe", "--always", "--tags"]
-    done = subprocess.run(describe, capture_output=True, text=True, cwd=REPOSITORY, check=True)
-    release = sys.argv[1] if len(sys.argv) > 1 else done.stdout.strip()
-    archive = DATA / f"{release}.tar.gz"
+    archive = DATA / f"{release_name()}.tar.gz"
     with tempfile.TemporaryDirectory() as directory:
         made = json.loads(
             run_enclosed(Path(directory), "tests.compat.make_data", "--make", within=600)
@@ -219,9 +215,9 @@ def main() -> None:
 
 def ask(archive: Path, made: dict[str, Any]) -> None:
     """Write down what the release itself knows of its archive."""
-    expected = archive.with_name(archive.name.replace(".tar.gz", ".json"))
+    expected = expectations(archive)
     expected.write_text(json.dumps({"made": made}))
-    first, second = look_at(archive)
+    first, second = run_on(archive, "tests.compat.stored_nodes")
     assert first == second, (first, second)
     expected.write_text(json.dumps({"made": made, "known": first}, indent=1) + "\n")
 

@@ -1,4 +1,4 @@
-"""Records what the code offers as ``surface.json``: ``python -m tests.compat.record``.
+"""Records what the code offers in ``surfaces/``: ``python -m tests.compat.record``.
 
 Run it at a release, never to silence a test. Every later change is compared with this file. Two nodes
 are used twice, because only what both runs agree on can be promised.
@@ -7,15 +7,17 @@ are used twice, because only what both runs agree on can be promised.
 from __future__ import annotations
 
 import json
-import subprocess
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from tests.compat.answers import answers
 from tests.compat.commands import examples
 from tests.compat.members import Members, common
-from tests.compat.surface import ROOT, SURFACE, today
+from tests.compat.stored_data import release_name
+from tests.compat.surface import SURFACES, today
+from tests.compat.vms.answers import vm_answers
 
 _WIDTH = 100
 
@@ -37,22 +39,21 @@ def _answers() -> dict[str, Members]:
         return answers(Path(directory))
 
 
+def _agreed(ask: Callable[[], dict[str, Members]]) -> dict[str, Any]:
+    found = common(ask(), ask())
+    return {name: {"members": members} for name, members in found.items()}
+
+
 def main() -> None:
-    release = subprocess.run(
-        ["git", "describe", "--always", "--tags"],
-        capture_output=True,
-        text=True,
-        cwd=ROOT,
-        check=True,
-    ).stdout.strip()
-    found = common(_answers(), _answers())
+    release = release_name()
     surface = {
         "release": release,
         **today(),
         "example": examples(),
-        "answer": {name: {"members": members} for name, members in found.items()},
+        "answer": _agreed(_answers),
+        "VM answer": _agreed(vm_answers),
     }
-    SURFACE.write_text(written(surface) + "\n", encoding="utf-8")
+    (SURFACES / f"{release}.json").write_text(written(surface) + "\n", encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -54,10 +54,11 @@ def narrower(recorded: Schema, today: Schema) -> Iterator[str]:
 
 
 def _narrower(recorded: Schema, today: Schema) -> Iterator[str]:
-    kinds = {recorded.get("type"), "number" if recorded.get("type") == "integer" else None}
-    taken = today.get("type", ())
-    if taken and not kinds & set([taken] if isinstance(taken, str) else taken):
-        yield f"no longer takes {recorded.get('type', 'any type')}"
+    taken = _types(today)
+    if "number" in taken:
+        taken.append("integer")
+    if taken and (lost := [one for one in _types(recorded) or ["any type"] if one not in taken]):
+        yield f"no longer takes {' or '.join(lost)}"
         return
     if "enum" in recorded:
         yield from (
@@ -81,6 +82,11 @@ def _narrower(recorded: Schema, today: Schema) -> Iterator[str]:
     for name in today.get("required", ()):
         if name not in recorded.get("required", ()):
             yield f"now needs the member {name}"
+
+
+def _types(schema: Schema) -> list[str]:
+    found = schema.get("type", [])
+    return [found] if isinstance(found, str) else [*found]
 
 
 def _bounds(recorded: Schema, today: Schema) -> Iterator[str]:

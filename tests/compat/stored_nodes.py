@@ -135,12 +135,17 @@ def _known(a: StoredNode, b: StoredNode, made: Known) -> Known:
             for path in sorted(b.files.rglob("*"))
             if path.is_file()
         },
-        "set aside": [
-            str(path.relative_to(ROOT))
-            for pattern in ("*/quarantine/*", "**/*.unreadable")
-            for path in ROOT.glob(pattern)
-        ],
+        "set aside": set_aside(),
     }
+
+
+def set_aside() -> list[str]:
+    """What nodes could not read or took for outdated. They boot without it and look healthy."""
+    return [
+        str(path.relative_to(ROOT))
+        for pattern in ("*/quarantine/*", "**/*.unreadable", "**/superseded/*")
+        for path in ROOT.glob(pattern)
+    ]
 
 
 def _authority(node: StoredNode) -> str:

@@ -15,12 +15,13 @@ from novacron.config.reference import json_schema
 from novacron.errors import NovaCronError
 from novacron.security.access.policy import RULES, Rule
 from tests.api.routes import described
+from tests.compat import protobuf
 from tests.compat.commands import commands
 from tests.compat.schemas import Schema, plain
 from tests.compat.signatures import modules
 
 ROOT = Path(__file__).resolve().parents[2]
-SURFACE = Path(__file__).with_name("surface.json")
+SURFACES = Path(__file__).with_name("surfaces")
 _PROGRAMS = re.compile(r"\.(__main__|migrations)(\.|$)")
 """Modules that do something when they are imported."""
 
@@ -39,6 +40,8 @@ def today() -> dict[str, Any]:
         "command": commands(),
         "key": keys(),
         "route": routes(),
+        "rpc": protobuf.methods(),
+        "message": protobuf.messages(),
         "code": codes(),
         "metric": metrics(),
         "action": {name: {"role": _roles(rule)} for name, rule in RULES.items()},
@@ -47,9 +50,9 @@ def today() -> dict[str, Any]:
     }
 
 
-def recorded() -> dict[str, Any]:
-    surface: dict[str, Any] = json.loads(SURFACE.read_text())
-    return surface
+def recorded() -> list[dict[str, Any]]:
+    """The surface of each release."""
+    return [json.loads(path.read_text()) for path in sorted(SURFACES.glob("*.json"))]
 
 
 def keys() -> dict[str, Any]:
