@@ -22,8 +22,8 @@ from novacron.orchestration.requests import (
     Rebalance,
     WatchTask,
 )
+from novacron.orchestration.scheduler.baseline import common_model
 from novacron.orchestration.scheduler.candidates import fleet, host_of, need_of
-from novacron.orchestration.scheduler.common_hardware import common_model
 from novacron.placement.processors import BASE, LEVELS, highest_model
 from novacron.security import Principal, Role
 from novacron.vm.description import Disk, Machine

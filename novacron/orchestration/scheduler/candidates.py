@@ -13,7 +13,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.orchestration.hosts.neighbours import Neighbour
 from novacron.orchestration.hosts.status import HostStatus
-from novacron.orchestration.scheduler.common_hardware import possible_features
+from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
 from novacron.vm.description import Machine

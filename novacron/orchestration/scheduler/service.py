@@ -21,6 +21,7 @@ from novacron.orchestration.machines.service import Machines
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import LONGEST_CPU_MODEL, CreateVm, EditVm, OfVm
+from novacron.orchestration.scheduler.baseline import common_model, common_type
 from novacron.orchestration.scheduler.candidates import (
     fleet,
     host_of,
@@ -28,7 +29,6 @@ from novacron.orchestration.scheduler.candidates import (
     need_of,
     shown,
 )
-from novacron.orchestration.scheduler.common_hardware import common_model, common_type
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.tasks.queue import Running, Task
 from novacron.orchestration.tasks.record import check_done

@@ -4,7 +4,7 @@ import pytest
 
 from novacron.orchestration.hosts.status import HostStatus, read_host
 from novacron.orchestration.requests import CloneVm, EditVm, OfVm, RestartVm, StopVm
-from novacron.orchestration.scheduler.common_hardware import (
+from novacron.orchestration.scheduler.baseline import (
     common_model,
     common_type,
     possible_features,
