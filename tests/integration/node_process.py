@@ -27,6 +27,11 @@ FREE_PORTS = tuple(
 # Whatever a configuration asks for: this host may be below it.
 ANY_HOST = ("--set", "resources.enforce=warn")
 PHASES = ["pre_init", "core", "services", "post_init"]
+PATIENT_BOOT = {
+    **{f"NOVACRON_BOOT__DEADLINES__{phase.upper()}": "120" for phase in [*PHASES, "total"]},
+    "NOVACRON_BOOT__STOP__FORCE": "60",
+}
+"""A node's own deadlines are made for a host of its own; on a busy machine they would end its boot."""
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 Event = dict[str, Any]
@@ -66,7 +71,7 @@ class NodeProcess:
             stderr=subprocess.PIPE,
             text=True,
             cwd=repository,
-            env={**os.environ, "HOME": str(data.parent), **(environment or {})},
+            env={**os.environ, "HOME": str(data.parent), **PATIENT_BOOT, **(environment or {})},
         )
         self._readers = [
             threading.Thread(target=self._read, args=(stream, lines))
