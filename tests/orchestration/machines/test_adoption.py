@@ -16,8 +16,9 @@ LEAVING = Move(id="move", node="b", node_name="b", state="leaving")
 
 
 @pytest.fixture
-def other_user(host, monkeypatch):
-    """/proc as it is for a node that is neither root nor QEMU's user."""
+def other_user(host, hosts, monkeypatch):
+    """/proc as it is for a node that is neither root nor QEMU's user. Ends before the hosts do, which find
+    what to kill by its working directory."""
     readlink = os.readlink
 
     def closed(path, **more):
