@@ -128,7 +128,8 @@ async def test_a_launcher_that_is_the_main_process_gets_a_supervisor_once(unit):
 
 async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(unit):
     main = unit.start("supervise", "--user", "nobody")
-    vm = await unit.launcher._start(Launch("vm", ("/bin/sleep", "1000"), "/"), 2)
+    await unit.launcher._ask("start", "vm", "--", "/bin/sleep", "1000")
+    [vm] = await unit.launcher.children()
     try:
         pid = await unit.pid()
         await unit.stop(main)
