@@ -59,7 +59,14 @@ async def _check_program() -> Finding:
         version = await installed_version()
     except OSError as exc:
         summary = f"the node cannot execute etcd, so it cannot vote: {exc}"
-        return failed("etcd.broken", summary, "reinstall it", f"apt install --reinstall {PACKAGE}")
+        return failed(
+            "etcd.broken",
+            summary,
+            "if `etcd --version` works in a shell, remove the drop-in that restricts the node; "
+            "else reinstall it",
+            "systemctl cat novacron.service",
+            f"apt install --reinstall {PACKAGE}",
+        )
     if version is None:
         return warning(
             "etcd.missing",
