@@ -12,6 +12,7 @@ from pathlib import Path
 from novacron.data_directory import DataDirectory
 from novacron.durable import check_directory, fsync_directory, make_directory
 from novacron.errors import BootError, ConflictError, InvalidError
+from novacron.installation import is_service_directory, owner_of
 
 
 class DataDirectoryBusyError(BootError, ConflictError):
@@ -49,7 +50,9 @@ class DataDirectoryLock:
             raise DataDirectoryBusyError(
                 f"the data directory {data.root} is in use",
                 why=f"another node runs on it ({holder})",
-                remedy="stop that node first, or give this one a data directory of its own",
+                remedy="stop the service first: sudo systemctl stop novacron"
+                if is_service_directory(data.root)
+                else "stop that node first, or give this one a data directory of its own",
                 key="system.data_dir",
             ) from exc
         except OSError as exc:
@@ -72,6 +75,30 @@ class DataDirectoryLock:
     def release(self) -> None:
         """Free the lock. The file stays: removing it would race with the next holder."""
         os.close(self._descriptor)
+
+
+def check_owner(data: DataDirectory) -> None:
+    """Keep a node off the data directory of another user's node, which could not read its files.
+
+    Raises:
+      DataDirectoryUnusableError: the directory is the service's, or root would take over a user's.
+    """
+    user = os.geteuid()
+    if is_service_directory(data.root) and (owner_of(data.root) or user) != user:
+        raise DataDirectoryUnusableError(
+            f"refusing to boot on {data.root}",
+            why="the data directory belongs to novacron.service, which runs as its own user",
+            remedy="run `sudo systemctl start novacron` (options go into /etc/novacron/environment "
+            "as NOVACRON_ARGS), or start a separate node with --data-dir",
+            key="system.data_dir",
+        )
+    if user == 0 and (owner := owner_of(data.secrets)):
+        raise DataDirectoryUnusableError(
+            f"refusing to boot on {data.root} as root",
+            why=f"the node there belongs to {_user(owner)}, who could not read what root writes",
+            remedy="boot as that user, or give the directory to root (chown -R)",
+            key="system.data_dir",
+        )
 
 
 def check_usable(data: DataDirectory) -> None:

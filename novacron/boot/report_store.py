@@ -11,6 +11,7 @@ import zlib
 from pathlib import Path
 from typing import Final
 
+from novacron import rights
 from novacron.boot.report import Report, ReportError
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
@@ -114,7 +115,8 @@ class ReportStore:
                 )
             return self.read(paths[position - 1])
         if "/" in selector or selector.endswith(".json"):
-            return read_report(Path(selector))
+            with rights.reading(selector):
+                return read_report(Path(selector))
         matches = [path for path in paths if selector and _boot_id(path).startswith(selector)]
         if len(matches) != 1:
             known = ", ".join(_boot_id(path)[:8] for path in (matches or paths)[:10])

@@ -111,6 +111,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         open_missing()
         tolerate_lost_errors()
     arguments = list(sys.argv[1:] if argv is None else argv)
+    typed = tuple(arguments)
     leading: list[str] = []
     if arguments[:1] and arguments[0].startswith(_BEFORE_COMMANDS):
         from novacron.cli.parser import split_leading
@@ -122,7 +123,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments[:1] == ["help"]:
         # Also with options before it, which say nothing here.
         arguments = [*(one for one in arguments[1:] if not one.startswith("-")), "--help"]
-    if arguments[:1] == ["boot"]:
+    if arguments[:1] == ["boot"] and not _inspects_boot(arguments):
         # Not parsed here: the node's own options are the node's business.
         return become_node([*leading, *arguments[1:]])
 
@@ -135,13 +136,15 @@ def main(argv: Sequence[str] | None = None) -> int:
             arguments.insert(1, DEFAULT_ACTIONS[arguments[0]])
         elif arguments[0] in ("vm", "image", "context"):
             arguments[1] = SYNONYMS.get(first, first)
-    parser = build_parser(arguments)
     try:
-        args = parser.parse_args(arguments)
+        if arguments[:1] == ["boot"]:
+            args, leading = _parse_inspection([*leading, *arguments[1:]]), []
+        else:
+            args = build_parser(arguments).parse_args(arguments)
     except SystemExit as exit:  # argparse has printed its message already.
         return exit.code if isinstance(exit.code, int) else exits.USAGE
     try:
-        return printing(lambda: _run(args, leading), "novacron: ")
+        return printing(lambda: _run(args, leading, typed), "novacron: ")
     except NovaCronError as error:
         from novacron.cli.output.failure import print_error
 
@@ -154,21 +157,31 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_INTERRUPTED
 
 
-def _run(args: argparse.Namespace, leading: Sequence[str]) -> int:
+def _run(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]) -> int:
+    from novacron import rights
+    from novacron.cli.admin import dispatch
     from novacron.cli.context_file import check_local
     from novacron.cli.parser import add_leading
 
-    # `token` asks a node only with --cluster, `audit verify` only with --anchors.
-    asks_node = (
-        hasattr(args, "context")
-        and getattr(args, "cluster", True)
-        and getattr(args, "anchors", "") is not None
-    )
     add_leading(args, leading)
-    if hasattr(args, "settings") and not asks_node:
+    # The admin service gets commands that were checked already.
+    if hasattr(args, "settings") and not dispatch.asks_node(args) and not rights.is_acting():
         check_local(args)
-    status: int = args.run(args)
-    return status
+    return dispatch.run(args, typed, lambda: int(args.run(args)))
+
+
+def _inspects_boot(arguments: Sequence[str]) -> bool:
+    """Whether ``boot`` only looks at the node, and so needs the node's rights like other commands."""
+    return any(word.partition("=")[0] in ("--check", "--plan", "--analyze") for word in arguments)
+
+
+def _parse_inspection(options: Sequence[str]) -> argparse.Namespace:
+    from novacron.node.arguments import parse
+    from novacron.node.inspect import analyze, check, show_plan
+
+    args = parse(list(options))
+    args.command, args.run = "boot", analyze if args.analyze else show_plan if args.plan else check
+    return args
 
 
 def become_node(options: Sequence[str]) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron import address as addresses
+from novacron import rights
 from novacron.address import dialable, is_loopback, join_address
 from novacron.cli.context_file import LOCAL, Context, Contexts, chosen
 from novacron.data_directory import DataDirectory
@@ -22,6 +23,7 @@ from novacron.errors import (
     TransientError,
     UnavailableError,
 )
+from novacron.installation import start_command
 from novacron.text import decode
 
 if TYPE_CHECKING:
@@ -120,6 +122,10 @@ class NodeClient:
     def __init__(self, address: str, token: str | None, ca_file: Path | None, *, tls: bool) -> None:
         self.address = address
         self.ca_file = ca_file
+        self.ca_pem = ""
+        """The content of *ca_file*, where this process cannot read that itself."""
+        self.user = ""
+        """The person who runs the command, for the node's audit log."""
         self.tls = tls
         self.node = ""
         """The node that calls are forwarded to; empty for the node at the address."""
@@ -176,7 +182,12 @@ class NodeClient:
 
     def headers(self) -> dict[str, str]:
         """The headers of every request."""
-        return {"Authorization": f"Bearer {self._token}"} if self._token else {}
+        headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
+        if self.user:
+            from urllib.parse import quote
+
+            headers["NovaCron-User"] = quote(self.user, safe=" ()@", errors="replace")
+        return headers
 
     def _call(
         self,
@@ -212,7 +223,7 @@ class NodeClient:
                 what,
                 why=why,
                 remedy=remedy
-                or "name a file with a valid token with --token-file, or run as the node's user",
+                or "name a file with a valid token with --token-file, or run this with sudo",
                 key=key,
             )
         if status == 404:
@@ -317,7 +328,11 @@ class NodeClient:
         import ssl
 
         try:
-            context = ssl.create_default_context(cafile=self.ca_file)
+            if self.ca_pem or self.ca_file is None:
+                context = ssl.create_default_context(cadata=self.ca_pem or None)
+            else:
+                with rights.reading(self.ca_file):
+                    context = ssl.create_default_context(cafile=self.ca_file)
         except (OSError, ssl.SSLError) as exc:
             raise NodeUnreachableError(
                 f"cannot use the authority's certificate {self.ca_file}",
@@ -369,28 +384,29 @@ def context_client(context: Context) -> NodeClient:
     scheme, _, address = context.address.rstrip("/").rpartition("://")
     host, _ = split_address(address)
     tls = scheme.lower() != "http" if scheme else not is_loopback(host)
-    token = _token_in(Path(context.token_file).expanduser(), named=True)
+    token = token_in(Path(context.token_file).expanduser(), named=True)
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
     return NodeClient(address, token, ca_file, tls=tls)
 
 
 def _local_client(args: argparse.Namespace) -> NodeClient:
-    from novacron.config import data_directory_for
-    from novacron.config.options import load_beside_node
+    from novacron.cli.local_node import local_access
 
-    loaded = load_beside_node(args)
-    data = data_directory_for(loaded.settings)
+    access = local_access(args)
     given: str | None = args.address
     scheme, separator, rest = given.partition("://") if given else ("", "", "")
-    address = (rest.rstrip("/") if separator else given) or running_address(data)
+    address = (rest.rstrip("/") if separator else given) or access.address
     host, port = split_address(address)
-    expected = {"on": True, "off": False, "auto": not is_loopback(host)}[loaded.settings.api.tls]
+    expected = {"on": True, "off": False, "auto": not is_loopback(host)}[access.tls]
     tls = scheme == "https" if separator else expected
     if not given:
         # No certificate names a wildcard address; all name loopback.
         address = join_address(dialable(host), port)
-    ca_file = Path(args.ca_file or loaded.settings.security.ca_certificate or data.pki / "ca.pem")
-    return NodeClient(address, read_token(args.token_file, data), ca_file, tls=tls)
+    token = token_in(Path(args.token_file), named=True) if args.token_file else access.token
+    client = NodeClient(address, token, Path(args.ca_file or access.ca_file), tls=tls)
+    client.ca_pem = "" if args.ca_file else access.ca_pem
+    client.user = rights.caller_name()
+    return client
 
 
 def running_address(data: DataDirectory) -> str:
@@ -407,15 +423,15 @@ def running_address(data: DataDirectory) -> str:
         raise NodeNotRunningError(
             "no node is running",
             why=f"{path} does not exist",
-            remedy="start one with `novacron boot`, name its data directory with --data-dir, or ask "
-            "another one with --address",
+            remedy=f"start one with `{start_command(data.root)}`, name its data directory with "
+            "--data-dir, or ask another one with --address",
             key="system.data_dir",
         ) from exc
     except PermissionError as exc:
         raise NodeDeniedError(
             "cannot find the running node",
             why=f"permission to read {path} is denied",
-            remedy="run this as the node's user, or use --address and --token-file",
+            remedy="run this with sudo, or use --address and --token-file",
         ) from exc
     except (OSError, ValueError, KeyError, TypeError) as exc:
         raise NodeNotRunningError(
@@ -427,7 +443,7 @@ def running_address(data: DataDirectory) -> str:
         raise NodeNotRunningError(
             "no node is running",
             why=f"{path} was left behind by process {pid}, which is gone",
-            remedy="start one with `novacron boot`; its log says why the last one ended",
+            remedy=f"start one with `{start_command(data.root)}`; its log says why the last one ended",
         )
     return str(address)
 
@@ -456,18 +472,15 @@ def _owner(path: Path) -> int | None:
         return None
 
 
-def read_token(file: str | None, data: DataDirectory) -> str | None:
-    """The token in *file*, or the local administrator's; None when the latter is not there.
+def token_in(path: Path, *, named: bool) -> str | None:
+    """The token in *path*; None if there is none and the user has not *named* the file.
 
     Raises:
       NodeDeniedError: the file cannot be read.
     """
-    return _token_in(Path(file) if file else data.secrets / "admin.token", named=file is not None)
-
-
-def _token_in(path: Path, *, named: bool) -> str | None:
     try:
-        token = decode(path.read_bytes()).strip()
+        with rights.reading(path):
+            token = decode(path.read_bytes()).strip()
         why = "it is empty" if named and not token else "" if token.isascii() else _NO_TOKEN
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
         if not named:

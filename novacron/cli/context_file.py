@@ -9,6 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from novacron import rights
 from novacron.config.options import FILE_VARIABLE, overrides_from, user_directory
 from novacron.durable import make_directory, write_durably
 from novacron.errors import ApiError, InvalidError
@@ -43,6 +44,10 @@ class Contexts:
         self.path = Path(user_directory(), "novacron", "contexts.json")
         self.current = LOCAL
         self.known: dict[str, Context] = {}
+        with rights.as_caller():
+            self._read()
+
+    def _read(self) -> None:
         # Also false in the home of another user, which sudo may leave in HOME.
         if not os.path.exists(self.path):
             return

@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeAlias
 
+from novacron import rights
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json
 from novacron.config.options import add_configuration_options
@@ -87,7 +88,7 @@ class StoredNode:
             raise WrongUserError(
                 f"cannot look into {root}",
                 why="permission denied",
-                remedy="run this as the node's user",
+                remedy="run this with sudo",
                 key="system.data_dir",
             ) from exc
         except OSError as exc:
@@ -102,7 +103,7 @@ class StoredNode:
                 f"refusing to write to {root}",
                 why=f"it belongs to user {owner}, who could not read what user {os.geteuid()} "
                 "writes",
-                remedy=f"run this as the node's user: sudo -u '#{owner}' novacron …",
+                remedy=f"run this with sudo; if {root} has lost its owner, run: chown {owner} {root}",
                 key="system.data_dir",
             )
 
@@ -161,21 +162,9 @@ class StoredNode:
 
         audit = AuditLog.of(self.settings.security, self.directory)
         try:
-            audit.append_blocking(action, f"cli:{user_name()}", target, details=details)
+            audit.append_blocking(action, f"cli:{rights.caller_name()}", target, details=details)
         finally:
             audit.close_blocking()
-
-
-def user_name() -> str:
-    """The user of this process and, behind sudo, the user who called it."""
-    import pwd
-
-    caller = os.environ.get("SUDO_USER")
-    try:
-        name = pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:
-        name = str(os.getuid())
-    return f"{name} (sudo by {caller})" if caller else name
 
 
 def duration(text: str) -> float:
@@ -203,7 +192,8 @@ def report(args: argparse.Namespace, document: Any, text: str) -> int:
 def new_file(path: str) -> Iterator[BinaryIO]:
     """Create *path* with mode 0600. After a failure it is removed: a part could pass for the whole."""
     try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        with rights.writing(path):
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except OSError as exc:
         raise ArgumentError(
             f"cannot create {path}",
@@ -214,7 +204,8 @@ def new_file(path: str) -> Iterator[BinaryIO]:
         with os.fdopen(descriptor, "wb") as file:
             yield file
     except BaseException as exc:
-        os.unlink(path)
+        with rights.writing(path):
+            os.unlink(path)
         if not isinstance(exc, OSError):
             raise
         raise ArgumentError(

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from novacron import rights
 from novacron.config.loaded import Inputs, LoadedConfiguration, as_plain, digest_of
 from novacron.config.provenance import Override
 from novacron.config.schema import Settings
@@ -40,11 +41,14 @@ def load(
 
     layers = Layers()
     paths = tuple(Path(file).absolute() for file in files)
-    digests = tuple(layers.add_file(path) for path in paths)
+    digests = []
+    for path in paths:
+        with rights.reading(path):
+            digests.append(layers.add_file(path))
     layers.add_environment(relevant)
     layers.add_overrides(overrides)
     return validated(layers, layers.profile())._replace(
-        files=paths, file_digests=digests, inputs=Inputs(overrides, relevant)
+        files=paths, file_digests=tuple(digests), inputs=Inputs(overrides, relevant)
     )
 
 
@@ -98,7 +102,7 @@ def data_directory_for(settings: Settings) -> DataDirectory:
 
 def default_data_dir() -> str:
     """Where a node keeps its things when nobody said: by the FHS for root, by XDG for others."""
-    if os.geteuid() == 0:
+    if rights.caller_uid() == 0:
         return "/var/lib/novacron"
     base = os.environ.get("XDG_DATA_HOME", "")
     # The XDG base directory specification: a relative path is to be ignored.

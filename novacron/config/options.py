@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from novacron import installation, rights
 from novacron.config.loaded import LoadedConfiguration
 from novacron.config.loading import data_directory_for, default_data_dir, load, restore
 from novacron.config.provenance import Override
@@ -143,10 +144,11 @@ def user_directory() -> str:
 def usual_file(access: int) -> tuple[str, ...]:
     """The file that is read when none is named: this user's, else the system's, else none. One to which
     this user has no *access*, as for :func:`os.access`, does not count."""
-    for directory in (user_directory(), "/etc"):
-        path = os.path.join(directory, "novacron", "novacron.yaml")
-        if os.access(path, access):
-            return (path,)
+    own = os.path.join(user_directory(), "novacron", "novacron.yaml")
+    for path in (own, installation.CONFIGURATION_FILE):
+        with rights.reading(path):
+            if os.access(path, access):
+                return (path,)
     return ()
 
 
@@ -159,4 +161,7 @@ def find_data_directory(args: argparse.Namespace, environ: Mapping[str, str]) ->
         loaded = load((), {"system.data_dir": given[0]}, {}) if given else load_from(args, environ)
         return data_directory_for(loaded.settings).root
     except ConfigError:
+        files = named_files(args, environ) or usual_file(os.F_OK)
+        if files == (installation.CONFIGURATION_FILE,) and installation.is_installed():
+            return installation.DATA_DIRECTORY
         return Path(default_data_dir())

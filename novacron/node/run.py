@@ -17,7 +17,8 @@ from novacron.config import LoadedConfiguration, data_directory_for
 from novacron.config.loading import restore
 from novacron.config.options import find_data_directory, load_from, overrides_from
 from novacron.data_directory import DataDirectory
-from novacron.errors import ConfigError, NotFoundError
+from novacron.errors import BootError, ConfigError, NotFoundError
+from novacron.lock import check_owner
 from novacron.node.failures import early_report, explain, new_view, write_report
 from novacron.sealed import DamagedFileError, read_sealed
 
@@ -52,6 +53,13 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
         if args.report:
             write_report(Path(args.report), early_report(new_view(start), start, exc))
         return exits.CONFIG
+    try:
+        check_owner(data)
+    except BootError as exc:
+        sys.stderr.write(explain(exc))
+        if args.report:
+            write_report(Path(args.report), early_report(new_view(start), start, exc))
+        return exits.FAILED
     prelude.append(span("configuration", prelude[-1]["end"], start.elapsed()))
     from novacron.node.process import NodeProcess
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from novacron.cli import client
-from novacron.cli.client import client_for, is_loopback, read_token, split_address
+from novacron.cli.client import client_for, is_loopback, split_address, token_in
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.parser import build_parser
 from novacron.data_directory import DataDirectory
@@ -320,7 +320,7 @@ def test_a_token_file_that_holds_none_is_refused(
 def test_a_token_file_is_read_however_it_was_saved(node: DataDirectory, encoding: str) -> None:
     file = node.root / "token"
     file.write_bytes("nct_1_planted\r\n".encode(encoding))
-    assert read_token(str(file), node) == "nct_1_planted"
+    assert token_in(file, named=True) == "nct_1_planted"
 
 
 def test_addresses_are_split_also_for_version_6() -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
+from urllib.parse import unquote
 
 import trio
 
@@ -337,7 +338,12 @@ class Gate:
             target=_target(call),
             outcome=outcome,
             source=call.source,
-            details={"request": call.id, "method": call.method[:16], "status": call.status},
+            details={
+                "request": call.id,
+                "method": call.method[:16],
+                "status": call.status,
+                **_user(call),
+            },
         )
 
     # --- Size of the body ------------------------------------------------------------------------
@@ -418,6 +424,12 @@ class Gate:
 
 def _actor(call: Call) -> str:
     return str(Caller(call.principal)) if call.principal else "anonymous"
+
+
+def _user(call: Call) -> dict[str, str]:
+    """The person behind the token, as the client names them."""
+    named = find_header(call.scope["headers"], b"novacron-user")
+    return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
 
 
 def _target(call: Call) -> str:

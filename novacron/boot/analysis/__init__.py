@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from novacron import rights
 from novacron.boot.analysis import blame, critical_path, diff, plot
 from novacron.boot.report import Report, ReportError
 from novacron.boot.report_store import ReportStore
@@ -69,7 +70,8 @@ def run(
         sys.stdout.write(result)
         return 0
     try:
-        Path(output_path).write_text(result, encoding="utf-8")
+        with rights.writing(output_path):
+            Path(output_path).write_text(result, encoding="utf-8")
     except OSError as exc:
         return _complain(
             f"cannot write {output_path}: {exc.strerror}. Choose another file with --output", 1

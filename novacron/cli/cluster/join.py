@@ -6,6 +6,7 @@ import argparse
 import shlex
 import sys
 
+from novacron import installation, rights
 from novacron.address import partition_address
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json
@@ -89,8 +90,9 @@ def run(args: argparse.Namespace) -> int:
     token = join_tokens.parse(args.token or _read_token(args.token_file))
     hide(token.secret)
     settings = load_beside_node(args).settings
+    data = data_directory_for(settings)
     outcome = join(
-        data_directory_for(settings),
+        data,
         settings,
         _address(args.address),
         token,
@@ -118,7 +120,8 @@ def run(args: argparse.Namespace) -> int:
     if outcome.peer and outcome.peer not in settings.network.seeds:
         print("Next, have it meet the others:")
         print(f"  network.seeds: [{outcome.peer}]")
-    print(f"Start it with: novacron boot{_same_configuration(args)}")
+    options = "" if installation.is_service_directory(data.root) else _same_configuration(args)
+    print(f"Start it with: {installation.start_command(data.root)}{options}")
     return 0
 
 
@@ -148,7 +151,7 @@ def _read_token(path: str) -> str:
     try:
         if path == "-":
             return sys.stdin.readline()
-        with open(path, "rb") as file:
+        with rights.reading(path), open(path, "rb") as file:
             return decode(file.read(1024))
     except (OSError, UnicodeDecodeError) as exc:
         raise ArgumentError(

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 import time
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
+from novacron import rights
 from novacron.cli.database.commands import node_id_of
 from novacron.cli.output.progress import size
 from novacron.cli.output.progress_bar import Advance
@@ -173,7 +175,7 @@ def _verify_backup(args: argparse.Namespace) -> int:
 
     busy_timeout = load_beside_node(args).settings.database.busy_timeout
     try:
-        source = open_file(Path(args.backup), busy_timeout=busy_timeout)
+        source = _open_named(Path(args.backup), busy_timeout)
         with closing(source), DatabaseAdvance(silent=args.json) as report:
             source.verify(report)
             document = _describe_file(source)
@@ -193,6 +195,11 @@ def _verify_backup(args: argparse.Namespace) -> int:
     return 0
 
 
+def _open_named(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot:
+    with rights.reading(path):
+        return open_file(path, busy_timeout=busy_timeout)
+
+
 def back_up(args: argparse.Namespace) -> int:
 
     node = StoredNode(args, change=True)
@@ -201,7 +208,8 @@ def back_up(args: argparse.Namespace) -> int:
     started = time.monotonic()
     with DatabaseAdvance(silent=args.json) as report, closing(source.open_snapshot()) as snapshot:
         node.record("database.backup", source.place, file=str(path.absolute()))
-        made = write_backup(snapshot, path, version(), report)
+        with rights.writing(path) if args.file else nullcontext():
+            made = write_backup(snapshot, path, version(), report)
     took = time.monotonic() - started
     if args.json:
         document = {
@@ -224,7 +232,7 @@ def restore_backup(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     target = operations_of(node)
     busy_timeout = node.settings.database.busy_timeout
-    with closing(open_file(Path(args.file), busy_timeout=busy_timeout)) as source:
+    with closing(_open_named(Path(args.file), busy_timeout)) as source:
         return _replace(args, node, target, source)
 
 
@@ -242,10 +250,13 @@ def copy_database(args: argparse.Namespace) -> int:
     own = Path(node.settings.database.path or node.directory.database / "novacron.db")
     path = Path(name) if name else own
     # What a node writes after the copy began would stay behind.
-    mine = path.exists() and own.exists() and path.samefile(own)
+    with rights.reading(path):
+        found = path.stat() if path.exists() else None
+    mine = found is not None and own.exists() and os.path.samestat(found, own.stat())
     stopped = mine and not args.force
     with stopped_node(node.directory, "copy") if stopped else nullcontext():
-        source = SqliteSnapshot(path, busy_timeout=node.settings.database.busy_timeout)
+        with rights.reading(path):
+            source = SqliteSnapshot(path, busy_timeout=node.settings.database.busy_timeout)
         with closing(source):
             return _replace(args, node, target, source)
 

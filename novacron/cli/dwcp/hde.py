@@ -6,6 +6,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from novacron import rights
 from novacron.cli.dwcp import block_index
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.progress import size
@@ -130,10 +131,13 @@ def train_dictionary(args: argparse.Namespace) -> int:
     from novacron.dwcp.hde.training import DEFAULT_BYTES, read_samples, train
 
     directory = args.samples if args.samples is not None else _kept(args)
-    trained = train(read_samples(directory), DEFAULT_BYTES if args.size is None else args.size)
+    with rights.reading(directory):
+        samples = read_samples(directory)
+    trained = train(samples, DEFAULT_BYTES if args.size is None else args.size)
     made = trained.dictionary
     try:
-        write_durably(args.output, file_of(made.id, made.content))
+        with rights.writing(args.output):
+            write_durably(args.output, file_of(made.id, made.content))
     except OSError as exc:
         from novacron.dwcp.hde.errors import TrainingError
 

@@ -197,7 +197,7 @@ class LogFiles:
             raise LogDeniedError(
                 f"cannot read the log {path}",
                 why=exc.strerror or str(exc),
-                remedy="run this as the node's user, or name the node's directory with --data-dir",
+                remedy="run this with sudo, or name the node's directory with --data-dir",
                 key="system.data_dir",
             ) from exc
         if not self._files:

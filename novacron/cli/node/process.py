@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from novacron import rights
 from novacron.cli import become_node
 from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeNotRunningError
@@ -24,6 +25,7 @@ from novacron.config.options import add_configuration_options, find_data_directo
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError, ConflictError, DeniedError, TransientError
 from novacron.exits import FAILED
+from novacron.installation import start_command
 from novacron.node.process_state import read_process_state
 from novacron.system_calls import pidfd_open, pidfd_send_signal
 
@@ -176,17 +178,14 @@ def _holds(pid: int, inode: int) -> bool:
 
 
 def _foreign(data: DataDirectory, what: str) -> ForeignNodeError:
-    from novacron.cli.stored import user_name
-
     try:
         owner = os.stat(data.root).st_uid
     except OSError:
         owner = 0
     return ForeignNodeError(
         f"cannot reach the node on {data.root}",
-        why=f"{what} belongs to {_name_of(owner)}, and this runs as {user_name()}",
-        remedy=f"run this as {_name_of(owner)}: sudo{'' if owner == 0 else f' -u {_name_of(owner)}'} "
-        "novacron …",
+        why=f"{what} belongs to {_name_of(owner)}, and this runs as {rights.caller_name()}",
+        remedy="run this with sudo",
         key="system.data_dir",
     )
 
@@ -243,7 +242,8 @@ def reload(args: argparse.Namespace) -> int:
         raise NodeNotRunningError(
             "no node is running",
             why=f"no process holds the data directory {data.root}",
-            remedy="start one with `novacron boot`, or name its data directory with --data-dir",
+            remedy=f"start one with `{start_command(data.root)}`, or name its data directory with "
+            "--data-dir",
             key="system.data_dir",
         )
     before = node.state().get("reloads", 0)

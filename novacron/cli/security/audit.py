@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from novacron import rights
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.parser import version as release
@@ -166,7 +167,9 @@ def verify_log(args: argparse.Namespace) -> int:
     node: StoredNode | None = None
     if args.path:
         directory, head = Path(args.path), None
-        if not directory.is_file() and not audit_files(directory):
+        with rights.reading(directory):
+            is_log = directory.is_file() or bool(audit_files(directory))
+        if not is_log:
             raise ArgumentError(
                 f"cannot verify {directory}",
                 why="it is no file, and holds no audit-*.jsonl",
@@ -178,7 +181,8 @@ def verify_log(args: argparse.Namespace) -> int:
         head = AuditHead(node.directory.secrets / "audit.head")
     # Before the log is read: then each is of a record that must be there.
     anchors = audit_anchors.chosen_anchors(args, node)
-    found = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
+    with rights.reading(directory):
+        found = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
     if args.json:
         print(as_json(found.document()))
     else:
@@ -208,8 +212,16 @@ def show_log(args: argparse.Namespace) -> int:
         if record is not None and selection.takes(record):
             newest.append(record)
     columns = ("seq", "time", "action", "actor", "target", "outcome", "source")
-    rows = [[record.get(column) for column in columns] for record in newest]
+    shown = [{**record, "actor": _actor_and_user(record)} for record in newest]
+    rows = [[record.get(column) for column in columns] for record in shown]
     return report(args, {"records": list(newest)}, table(columns, rows, least=("source",)))
+
+
+def _actor_and_user(record: dict[str, Any]) -> str:
+    """Everybody on a host calls with the same token, so the token alone names nobody."""
+    details = record.get("details")
+    user = details.get("user") if isinstance(details, dict) else None
+    return f"{record['actor']} for {user}" if user else str(record["actor"])
 
 
 def export_log(args: argparse.Namespace) -> int:

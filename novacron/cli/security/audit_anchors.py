@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from novacron import rights
 from novacron.cli.client import add_address_options, client_for
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action
@@ -123,7 +124,8 @@ def chosen_anchors(
 
     node_id = args.node or ("" if node is None else node.node_id())
     if args.anchors:
-        found = read_anchors_file(Path(args.anchors))
+        with rights.reading(args.anchors):
+            found = read_anchors_file(Path(args.anchors))
         nodes = {anchor.node_id for anchor in found}
         if not node_id and len(nodes) == 1:
             node_id = next(iter(nodes))

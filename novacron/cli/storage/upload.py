@@ -12,6 +12,7 @@ from io import BufferedReader
 from pathlib import Path
 from urllib.parse import urlencode
 
+from novacron import rights
 from novacron.cli.output.progress import size
 from novacron.cli.output.progress_bar import Advance
 from novacron.cli.stored import ArgumentError
@@ -32,7 +33,8 @@ def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
     path = Path(text).expanduser()
     why, remedy = "", "check the path"
     try:
-        file = path.open("rb")
+        with rights.reading(path):
+            file = path.open("rb")
     except FileNotFoundError:
         why = "there is no such file"
     except IsADirectoryError:

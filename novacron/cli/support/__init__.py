@@ -7,6 +7,7 @@ import os
 import time
 from pathlib import Path
 
+from novacron import rights
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers
@@ -52,13 +53,16 @@ def make_bundle(args: argparse.Namespace) -> int:
     from novacron.cli.support.bundle import gather
 
     name = time.strftime("novacron-support-%Y%m%dT%H%M%SZ", time.gmtime())
-    path = args.output / f"{name}.tar.gz" if os.path.isdir(args.output) else args.output
+    with rights.reading(args.output):
+        path = args.output / f"{name}.tar.gz" if os.path.isdir(args.output) else args.output
     bundle = gather(args)
-    bundle.write(path, name)
+    with rights.writing(path):
+        bundle.write(path, name)
+        size_bytes = path.stat().st_size
     if args.json:
         print(as_json({"file": str(path), **bundle.manifest()}))
         return 0
-    print(f"{cell(path)}: {len(bundle.files)} files, {readable(path.stat().st_size)}")
+    print(f"{cell(path)}: {len(bundle.files)} files, {readable(size_bytes)}")
     for part, why in bundle.missing.items():
         print(f"  without {cell(part)}: {cell(why)}")
     print("Secrets are taken out; names and addresses are not. Look into it before you pass it on.")

@@ -78,7 +78,7 @@ class Bundle:
 
     def add_file(self, name: str, path: Path, most: int) -> None:
         try:
-            # Root runs this in a directory that others write to: a link could lead to any file.
+            # A link could lead to a secret of the node's.
             with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
                 start = file.seek(max(0, file.seek(0, os.SEEK_END) - most))
                 text = file.read(most).decode(errors="replace")
@@ -138,7 +138,7 @@ def gather(args: argparse.Namespace) -> Bundle:
         raise BundleError(
             "found nothing of a node",
             why="\n".join(dict.fromkeys(bundle.missing.values())),
-            remedy="run this as the node's user, and name its directory with --data-dir",
+            remedy="run this with sudo, and name its directory with --data-dir",
         )
     bundle.add(
         "versions.json",

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from novacron import rights
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import as_json, cell
@@ -60,9 +61,12 @@ def export_vm(args: argparse.Namespace) -> int:
             return 0
         path = _target(args, vm)
         # Beside its place, so that it gets there in one step; gone if anything goes wrong.
-        with tempfile.NamedTemporaryFile(
-            dir=path.parent, prefix=f".{path.name}.", suffix=".part", delete=False
-        ) as file:
+        with (
+            rights.writing(path),
+            tempfile.NamedTemporaryFile(
+                dir=path.parent, prefix=f".{path.name}.", suffix=".part", delete=False
+            ) as file,
+        ):
             part_path = Path(file.name)
             try:
                 length, digest = run(_export, work, vm, file)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
+from novacron import rights
 from novacron.cli.storage.upload import REFERENCE
 from novacron.cli.stored import ArgumentError
 from novacron.text import seconds
@@ -163,7 +164,7 @@ def read_file(path: Path, what: str) -> bytes:
       ArgumentError: it cannot be read, or is no small one.
     """
     try:
-        with path.open("rb") as file:
+        with rights.reading(path), path.open("rb") as file:
             content = file.read(_LONGEST + 1)
     except OSError as exc:
         why = "there is no such file" if isinstance(exc, FileNotFoundError) else exc.strerror or ""

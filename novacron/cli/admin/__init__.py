@@ -1,0 +1,1 @@
+"""Lets root and the administrators' group run every command on a node that has its own user."""

@@ -1,0 +1,114 @@
+"""The connection from a member of the administrators' group to :mod:`novacron.cli.admin.service`.
+
+The client sends one byte with its standard streams and working directory, then a request as a line of
+JSON. The service sends one line back. Meanwhile each further byte is a Ctrl-C, and the end of the
+connection ends the command.
+"""
+
+from __future__ import annotations
+
+import grp
+import json
+import os
+import pwd
+import socket
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+from novacron import installation, rights
+from novacron.errors import ApiError, DeniedError, UnavailableError
+
+
+class NotAdministratorError(ApiError, DeniedError):
+    """The caller is neither root nor in the administrators' group."""
+
+    code = "cli.not_administrator"
+
+
+class AdminServiceError(ApiError, UnavailableError):
+    """The service that runs commands for the administrators' group does not answer."""
+
+    code = "cli.admin_service"
+
+
+def admin_group() -> grp.struct_group | None:
+    try:
+        return grp.getgrnam(installation.ADMIN_GROUP)
+    except KeyError:
+        return None
+
+
+def is_administrator() -> bool:
+    group = admin_group()
+    return group is not None and group.gr_gid in (os.getegid(), *os.getgroups())
+
+
+def run_command(arguments: Sequence[str]) -> int:
+    """Have the service run the command *arguments* on this process's streams; its exit status."""
+    sys.stdout.flush()
+    return int(request({"arguments": list(arguments)})["status"])
+
+
+def request(content: dict[str, Any]) -> dict[str, Any]:
+    """The service's response to *content*. Raises NotAdministratorError and AdminServiceError."""
+    if not is_administrator():
+        raise _refusal()
+    line = json.dumps({**content, "environment": dict(os.environ)}).encode() + b"\n"
+    with socket.socket(socket.AF_UNIX) as connection:
+        try:
+            connection.connect(installation.ADMIN_SOCKET)
+        except OSError as exc:
+            raise AdminServiceError(
+                f"cannot connect to {installation.ADMIN_SOCKET}",
+                why=exc.strerror or str(exc),
+                remedy="run `sudo systemctl restart novacron-admin.socket`, or run this command "
+                "with sudo",
+            ) from exc
+        # By /proc: a working directory need not be open to the user who stands in it.
+        directory = os.open("/proc/self/cwd", os.O_PATH)
+        try:
+            socket.send_fds(connection, [b"\0"], [0, 1, 2, directory])
+            connection.sendall(line)
+            response: dict[str, Any] = json.loads(_response(connection))
+        except (OSError, ValueError) as exc:
+            raise AdminServiceError(
+                "the command ended without a result",
+                why="novacron-admin@.service closed the connection",
+                remedy="see why with `sudo journalctl -u 'novacron-admin@*'`",
+            ) from exc
+        finally:
+            os.close(directory)
+    return response
+
+
+def _response(connection: socket.socket) -> bytes:
+    received = b""
+    while not received.endswith(b"\n"):
+        try:
+            if not (part := connection.recv(65536)):
+                break
+            received += part
+        except KeyboardInterrupt:
+            # The command decides what that means: a transfer is cancelled, a file is removed.
+            connection.send(b"\3")
+    return received
+
+
+def _refusal() -> NotAdministratorError:
+    name, group = installation.ADMIN_GROUP, admin_group()
+    try:
+        user = pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        user = str(os.geteuid())
+    why = f"only root and members of the group {name} may"
+    remedy = f"run the command with sudo, or run `sudo usermod -aG {name} {user}` and log in again"
+    if group is None:
+        why += ", and this host has no such group"
+        remedy = "run the command with sudo"
+    elif user in group.gr_mem:
+        why = f"this session began before {user} joined the group {name}"
+        remedy = f"log in again, or run `newgrp {name}`"
+    return NotAdministratorError(
+        f"{rights.caller_name()} may not manage the node of this host", why=why, remedy=remedy
+    )

@@ -1,0 +1,155 @@
+"""Decides with whose rights a command runs.
+
+A command that only asks the node runs as the caller. One that works on the data directory runs as the
+node's user: root changes its ids, and a member of the administrators' group hands the command to
+:mod:`novacron.cli.admin.service`. Either way :mod:`novacron.rights` opens the files that they name.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from novacron import installation, rights
+from novacron.cli.context_file import LOCAL, chosen
+from novacron.cli.stored import WrongUserError
+from novacron.config.options import find_data_directory, usual_file
+from novacron.data_directory import DataDirectory
+
+_CONFIGURATION_ONLY = ("config", "hde show")
+"""Commands that anybody may run who can read the configuration."""
+
+_NAME_PATHS_TO_NODE = ("send", "receive", "ml train", "support bundle")
+"""Commands that ask a node, and use its data directory as well if it is this host's."""
+
+_BEFORE_FIRST_START = ("join", "pki init", "keys init")
+
+
+def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[], int]) -> int:
+    """Run *command*, which the words *arguments* were parsed into, with the rights that it needs."""
+    if rights.is_acting():
+        # In the admin service, which is sent only commands that use the data directory.
+        return _run_as_node(args, installation.DATA_DIRECTORY, command)
+    is_root = os.geteuid() == 0
+    if not hasattr(args, "settings") or not (is_root or installation.is_installed()):
+        return command()
+    root = find_data_directory(args, os.environ)
+    if is_root:
+        return _run_as_root(args, root, command)
+    if needs_service(root) and uses_data_directory(args):
+        from novacron.cli.admin import channel
+
+        if channel.is_administrator() or not _is_one_of(args, _CONFIGURATION_ONLY):
+            return channel.run_command(arguments)
+    return command()
+
+
+def needs_service(root: Path) -> bool:
+    """Whether this process reaches the data directory *root* only through the admin service."""
+    return (
+        os.geteuid() != 0
+        and not rights.is_acting()
+        and installation.is_service_directory(root)
+        and installation.owner_of(root) not in (None, 0, os.geteuid())
+    )
+
+
+def asks_node(args: argparse.Namespace) -> bool:
+    # `token` asks a node only with --cluster, `audit verify` only with --anchors.
+    return bool(
+        hasattr(args, "context")
+        and getattr(args, "cluster", True)
+        and getattr(args, "anchors", "") is not None
+    )
+
+
+def uses_data_directory(args: argparse.Namespace) -> bool:
+    """Whether the command needs more of the data directory than the node's address and token."""
+    if _is_one_of(args, ("audit verify",)):
+        return not args.path
+    if _is_one_of(args, ("hde train",)):
+        return args.samples is None
+    if _is_one_of(args, ("database verify",)):
+        return not args.backup
+    if _is_one_of(args, _CONFIGURATION_ONLY):
+        return usual_file(os.F_OK) != usual_file(os.R_OK)
+    if _is_one_of(args, _NAME_PATHS_TO_NODE):
+        return not args.address and chosen(args) == LOCAL
+    return not asks_node(args)
+
+
+def _run_as_node(args: argparse.Namespace, root: Path, command: Callable[[], int]) -> int:
+    """Run *command* as the service would, inside :func:`novacron.rights.acting_for`."""
+    if installation.is_service_directory(root):
+        # For credential: references, which systemd resolves while the service runs.
+        if os.path.isdir(installation.CREDENTIALS_DIRECTORY):
+            os.environ.setdefault("CREDENTIALS_DIRECTORY", installation.CREDENTIALS_DIRECTORY)
+        if _is_one_of(args, _BEFORE_FIRST_START) and not os.path.lexists(root):
+            _create_data_directory(root)
+    umask = os.umask(0o077)
+    try:
+        with rights.as_node():
+            return command()
+    finally:
+        os.umask(umask)
+
+
+def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int]) -> int:
+    caller = rights.current_user()
+    node = node_user(root) or caller
+    sudo_user = _sudo_user()
+    if sudo_user and not _can_run_novacron(sudo_user):
+        sudo_user = None
+    if uses_data_directory(args) and not _can_run_novacron(node):
+        raise WrongUserError(
+            f"cannot act as the user of the node on {root}",
+            why=f"user {node.uid} may not read this installation of NovaCron",
+            remedy="run the `novacron` that the node was started from",
+        )
+    with rights.acting_for(rights.Parties(caller, node, sudo_user)):
+        if node is not caller and uses_data_directory(args):
+            return _run_as_node(args, root, command)
+        return command()
+
+
+def node_user(root: Path) -> rights.User | None:
+    """The user of the node on *root*; None if that is root or unknown."""
+    uid = installation.owner_of(root)
+    if not uid:
+        return None
+    # A node may run as root in a user's directory, as in a container's volume. Not the service: there
+    # the node's user could put any directory of root's, such as lost+found, in this place.
+    if not installation.is_service_directory(root):
+        with suppress(OSError):
+            if os.lstat(DataDirectory(root).secrets).st_uid == 0:
+                return None
+    return rights.user_with(uid, os.stat(root).st_gid if os.path.exists(root) else uid)
+
+
+def _can_run_novacron(user: rights.User) -> bool:
+    """Modules are imported late, with whichever rights the command has by then."""
+    return rights.may(user, __file__, os.R_OK)
+
+
+def _sudo_user() -> rights.User | None:
+    uid, gid = os.environ.get("SUDO_UID", ""), os.environ.get("SUDO_GID", "")
+    if not (uid.isdecimal() and gid.isdecimal() and int(uid)):
+        return None
+    return rights.user_with(int(uid), int(gid))
+
+
+def _create_data_directory(root: Path) -> None:
+    """As StateDirectory= will at the first start: the node's user may not write to /var/lib."""
+    node = node_user(root)
+    assert node is not None
+    with rights.as_root():
+        root.mkdir()
+        root.chmod(installation.DATA_DIRECTORY_MODE)
+        os.chown(root, node.uid, node.gid)
+
+
+def _is_one_of(args: argparse.Namespace, names: Sequence[str]) -> bool:
+    return args.command in names or f"{args.command} {getattr(args, 'action', '')}" in names

@@ -1,0 +1,114 @@
+"""``novacron-admin@.service``: serves one request of a member of the administrators' group.
+
+systemd starts it as root, with the connection as standard input. The kernel says who is calling. The
+command then runs as the node's user, and opens the files that it names as that caller.
+"""
+
+from __future__ import annotations
+
+import argparse
+import array
+import json
+import os
+import signal
+import socket
+import struct
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from novacron import exits, installation, rights
+from novacron.cli import main as run_command_line
+from novacron.cli.admin.channel import admin_group
+from novacron.cli.admin.dispatch import node_user
+from novacron.cli.local_node import describe_access
+from novacron.config.provenance import Override
+
+_SO_PEERGROUPS = 59
+_GROUPS_BYTES = 1024
+"""The most that Python's getsockopt takes: 256 groups."""
+_MOST_REQUEST_BYTES = 4 * 1024 * 1024
+_REQUEST_TIMEOUT_SECONDS = 30.0
+
+
+def main() -> int:
+    connection = socket.socket(fileno=os.dup(0))
+    caller, group = _peer(connection), admin_group()
+    node = node_user(installation.DATA_DIRECTORY)
+    # The socket's mode says the same; this holds even if somebody has changed that.
+    if group is None or group.gr_gid not in (caller.gid, *caller.groups):
+        print(f"uid {caller.uid} is not in the group {installation.ADMIN_GROUP}", file=sys.stderr)
+        return exits.FAILED
+    if node is None:
+        print(f"{installation.DATA_DIRECTORY} does not belong to the node's user", file=sys.stderr)
+        return exits.FAILED
+    connection.settimeout(_REQUEST_TIMEOUT_SECONDS)
+    _, (*streams, directory), _, _ = socket.recv_fds(connection, 1, 4)
+    request = _read_request(connection)
+    connection.settimeout(None)
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    with rights.acting_for(rights.Parties(caller, node)):
+        with suppress(PermissionError):
+            os.fchdir(directory)
+        if "arguments" in request:
+            response = {"status": _run(connection, request["arguments"], streams)}
+        else:
+            response = _access(request["options"])
+    with suppress(BrokenPipeError):
+        connection.sendall(json.dumps(response).encode() + b"\n")
+    return exits.OK
+
+
+def _peer(connection: socket.socket) -> rights.User:
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+    _, uid, gid = struct.unpack("iII", credentials)
+    try:
+        groups = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_BYTES)
+    except OSError:
+        # More groups than fit, as in a large directory service: take those of a login.
+        return rights.user_with(uid, gid)
+    return rights.User(uid, gid, tuple(array.array("I", groups)))
+
+
+def _read_request(connection: socket.socket) -> dict[str, Any]:
+    with connection.makefile("rb") as stream:
+        request: dict[str, Any] = json.loads(stream.readline(_MOST_REQUEST_BYTES))
+    return request
+
+
+def _access(options: dict[str, Any]) -> dict[str, Any]:
+    args = argparse.Namespace(**options)
+    args.settings = [Override(*each) for each in args.settings]
+    return describe_access(args)
+
+
+def _run(connection: socket.socket, arguments: Sequence[str], streams: Sequence[int]) -> int:
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
+    # Python chose the buffering for the journal, and the caller may have a terminal.
+    sys.stdout.reconfigure(line_buffering=os.isatty(1))  # type: ignore[union-attr]
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    threading.Thread(target=_relay_interrupts, args=(connection,), daemon=True).start()
+    try:
+        return run_command_line(arguments)
+    finally:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        with suppress(OSError):
+            sys.stdout.flush()
+
+
+def _relay_interrupts(connection: socket.socket) -> None:
+    main_thread = threading.main_thread().ident or 0
+    with suppress(OSError):
+        while connection.recv(1):
+            signal.pthread_kill(main_thread, signal.SIGINT)
+    # The client was killed or lost its terminal, and so is the command.
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,85 @@
+"""The address, token and CA of this host's node, read with the rights of the node's user."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from novacron import installation, rights
+from novacron.cli.admin.dispatch import needs_service
+from novacron.cli.client import NodeDeniedError, NodeNotRunningError, running_address, token_in
+from novacron.config import data_directory_for
+from novacron.config.options import find_data_directory, load_beside_node, overrides_from
+from novacron.errors import NovaCronError
+from novacron.record import Record
+
+_CERTIFICATE = re.compile(
+    r"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----", re.ASCII
+)
+
+
+class Access(Record):
+    """How to call the node."""
+
+    address: str
+    """Empty if the command names an address."""
+    tls: str
+    """``api.tls``."""
+    token: str | None
+    ca_file: str
+    ca_pem: str
+    """Empty if *ca_file* cannot be read."""
+
+
+def local_access(args: argparse.Namespace) -> Access:
+    """Raises NodeNotRunningError unless *args* name an address, and NotAdministratorError."""
+    if installation.is_installed() and needs_service(find_data_directory(args, os.environ)):
+        from novacron.cli.admin import channel
+
+        # With an address and a token of their own, anybody may ask.
+        if channel.is_administrator() or not (args.address and args.token_file):
+            return _from_service(args)
+    return _read(args)
+
+
+def describe_access(args: argparse.Namespace) -> dict[str, Any]:
+    """The admin service's response to a request for access."""
+    try:
+        return {"access": _read(args)._asdict()}
+    except NovaCronError as error:
+        told = {name: getattr(error, name) for name in ("what", "why", "remedy", "key")}
+        return {"error": told, "not_running": isinstance(error, NodeNotRunningError)}
+
+
+def _from_service(args: argparse.Namespace) -> Access:
+    from novacron.cli.admin import channel
+
+    options = {
+        "config": args.config,
+        "settings": [tuple(each) for each in overrides_from(args)],
+        "address": args.address,
+        "token_file": args.token_file,
+    }
+    response = channel.request({"options": options})
+    if "error" in response:
+        kind = NodeNotRunningError if response["not_running"] else NodeDeniedError
+        raise kind(**response["error"])
+    return Access._read(response["access"])
+
+
+def _read(args: argparse.Namespace) -> Access:
+    with rights.as_node():
+        settings = load_beside_node(args).settings
+        data = data_directory_for(settings)
+        address = "" if args.address else running_address(data)
+        token = None if args.token_file else token_in(data.secrets / "admin.token", named=False)
+        ca_file = Path(settings.security.ca_certificate or data.pki / "ca.pem")
+        ca_pem = ""
+        with suppress(OSError):
+            # The file also lists the cluster's former CAs, in a block that is no certificate.
+            ca_pem = "\n".join(_CERTIFICATE.findall(ca_file.read_text("ascii", "replace")))
+    return Access(address, settings.api.tls, token, str(ca_file), ca_pem)

@@ -1,0 +1,49 @@
+"""What an installed host has: the service's user, its data directory and its administrators' group.
+
+The units in ``configs/systemd`` name the same.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+SERVICE_USER = "novacron"
+ADMIN_GROUP = "novacron-admin"
+DATA_DIRECTORY = Path("/var/lib/novacron")
+DATA_DIRECTORY_MODE = 0o710
+CONFIGURATION_FILE = "/etc/novacron/novacron.yaml"
+ADMIN_SOCKET = "/run/novacron-admin.socket"
+CREDENTIALS_DIRECTORY = "/run/credentials/novacron.service"
+UNIT_DIRECTORIES = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
+
+
+def is_installed() -> bool:
+    """Whether this host has ``novacron.service``."""
+    return any(os.path.exists(f"{directory}/novacron.service") for directory in UNIT_DIRECTORIES)
+
+
+def is_service_directory(root: Path) -> bool:
+    """Whether *root* is the data directory of this host's ``novacron.service``."""
+    return is_installed() and os.path.realpath(root) == os.path.realpath(DATA_DIRECTORY)
+
+
+def owner_of(root: Path) -> int | None:
+    """The uid of the node on the data directory *root*. Before the service's first start, that is
+    the service's user. None where nobody can tell."""
+    try:
+        return os.stat(root).st_uid
+    except OSError:
+        if not is_service_directory(root):
+            return None
+    import pwd
+
+    try:
+        return pwd.getpwnam(SERVICE_USER).pw_uid
+    except KeyError:
+        return None
+
+
+def start_command(root: Path) -> str:
+    """The command that starts the node on the data directory *root*."""
+    return "sudo systemctl start novacron" if is_service_directory(root) else "novacron boot"

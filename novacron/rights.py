@@ -1,0 +1,181 @@
+"""Whose rights a command uses: the node's for the data directory, the caller's for files they name.
+
+Root never opens a path that the node's user controls. It would follow links planted there, and leave
+files that the node cannot read. So a command that starts as root changes its real and effective ids
+back and forth. Only the saved uid stays 0, and a program that the command starts does not inherit it.
+
+Outside :func:`acting_for` nothing here changes any id. Ids belong to the whole process, so no other
+thread may open files meanwhile.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+
+from novacron.record import Record
+
+
+class User(Record):
+    """The ids that decide what a process may open."""
+
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+
+
+class Parties(Record):
+    """The users that one command works for."""
+
+    caller: User
+    node: User
+    sudo_user: User | None = None
+    """The person who became *caller* through sudo."""
+
+
+_parties: Parties | None = None
+
+
+def current_user() -> User:
+    return User(os.geteuid(), os.getegid(), tuple(os.getgroups()))
+
+
+def user_with(uid: int, fallback_gid: int) -> User:
+    """User *uid* with the groups of a login, or with *fallback_gid* if there is no such account."""
+    import pwd
+
+    try:
+        account = pwd.getpwuid(uid)
+    except KeyError:
+        return User(uid, fallback_gid, ())
+    return User(uid, account.pw_gid, tuple(os.getgrouplist(account.pw_name, account.pw_gid)))
+
+
+def caller_uid() -> int:
+    """Who gave the command, whichever rights it uses at the moment."""
+    return os.geteuid() if _parties is None else _parties.caller.uid
+
+
+def caller_name() -> str:
+    """The caller for the audit log and, behind sudo, the person who called that."""
+    import pwd
+
+    try:
+        name = pwd.getpwuid(caller_uid()).pw_name
+    except KeyError:
+        name = str(caller_uid())
+    person = os.environ.get("SUDO_USER")
+    return f"{name} (sudo by {person})" if person else name
+
+
+def is_acting() -> bool:
+    """Whether this process can change between the caller's and the node's rights."""
+    return _parties is not None
+
+
+@contextmanager
+def acting_for(parties: Parties) -> Iterator[None]:
+    """Run the block with the caller's rights, and let it change to the node's. Needs root."""
+    global _parties
+    before, _parties = _parties, parties
+    try:
+        with _as(parties.caller):
+            yield
+    finally:
+        _parties = before
+
+
+def as_node() -> AbstractContextManager[None]:
+    return _as(_parties and _parties.node)
+
+
+def as_caller() -> AbstractContextManager[None]:
+    return _as(_parties and _parties.caller)
+
+
+def as_root() -> AbstractContextManager[None]:
+    return _as(_parties and User(0, 0, ()))
+
+
+def reading(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
+    """The rights to read *path*, which the caller named.
+
+    They are the caller's, unless the node's user controls the path or alone can read it, as with a
+    configuration file that is closed to others.
+    """
+    if _parties is None:
+        return _as(None)
+    caller, node, sudo_user = _parties.caller, _parties.node, _parties.sudo_user
+    if belongs_to_node(path):
+        return _as(node)
+    # A home on NFS is closed to root, and open to the person behind sudo.
+    able = (user for user in (caller, sudo_user, node) if user and may(user, path, os.R_OK))
+    return _as(next(able, caller))
+
+
+def writing(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
+    """The rights to create *path*, which the caller named.
+
+    The file becomes the node's inside the node's directories. Elsewhere it becomes the caller's, or
+    that of the person behind sudo if they could have created it themselves.
+    """
+    if _parties is None:
+        return _as(None)
+    directory, sudo_user = Path(path).parent, _parties.sudo_user
+    if belongs_to_node(directory):
+        return _as(_parties.node)
+    if sudo_user and may(sudo_user, directory, os.W_OK | os.X_OK):
+        return _as(sudo_user)
+    return _as(_parties.caller)
+
+
+def belongs_to_node(path: str | os.PathLike[str]) -> bool:
+    """Whether *path* leads through a directory or a link of the node's user, who then decides where
+    it ends."""
+    if _parties is None or _parties.node.uid == _parties.caller.uid:
+        return False
+    with as_caller(), suppress(OSError):
+        return _leads_through(Path(path).absolute(), _parties.node.uid, _MOST_LINKS)
+    return False
+
+
+_MOST_LINKS = 40
+"""As many as Linux follows in one path."""
+
+
+def _leads_through(path: Path, uid: int, links_left: int) -> bool:
+    for step in (*reversed(path.parents), path):
+        if os.lstat(step).st_uid == uid:
+            return True
+        if links_left and step.is_symlink():
+            target = step.parent / os.readlink(step)
+            return _leads_through(target / path.relative_to(step), uid, links_left - 1)
+    return False
+
+
+def may(user: User, path: str | os.PathLike[str], mode: int) -> bool:
+    """As :func:`os.access`, for *user*."""
+    with _as(user):
+        return os.access(path, mode)
+
+
+@contextmanager
+def _as(user: User | None) -> Iterator[None]:
+    if user is None or user.uid == os.geteuid():
+        yield
+        return
+    before = current_user()
+    try:
+        _become(user)
+        yield
+    finally:
+        _become(before)
+
+
+def _become(user: User) -> None:
+    os.setresuid(0, 0, 0)
+    os.setgroups(user.groups)
+    os.setresgid(user.gid, user.gid, user.gid)
+    os.setresuid(user.uid, user.uid, 0)
