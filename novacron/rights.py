@@ -75,6 +75,11 @@ def is_acting() -> bool:
     return _parties is not None
 
 
+def is_standing_in() -> bool:
+    """Whether this process has the node's rights at the moment, for a caller who is somebody else."""
+    return _parties is not None and _parties.caller.uid != _parties.node.uid == os.geteuid()
+
+
 @contextmanager
 def acting_for(parties: Parties) -> Iterator[None]:
     """Run the block with the caller's rights, and let it change to the node's. Needs root."""

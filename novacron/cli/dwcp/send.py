@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import os
 import sys
+from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
+from novacron import rights
 from novacron.cli import EXIT_INTERRUPTED
+from novacron.cli.admin.staging import Staging, refuse_existing
 from novacron.cli.client import add_node_options
 from novacron.cli.dwcp.transfer_arguments import (
     codec,
@@ -25,6 +30,7 @@ from novacron.config.options import add_configuration_options
 from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableError
 
 FAILED = 1
+_MOST_LISTED = 20
 
 _EXIT_CODES = {
     "0": "everything is there, and was checked",
@@ -189,17 +195,55 @@ def _add(
 
 def send(args: argparse.Namespace) -> int:
     node, path = split_target(args.target)
-    paths = [local_path(one) for one in args.paths]
-    return _run(args, {"direction": "send", "node": node, "paths": paths, "path": path})
+    with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
+        paths = [_source(staging, one, recursive=args.recursive) for one in args.paths]
+        request = {"direction": "send", "node": node, "paths": paths, "path": path}
+        status = _run(args, request)
+    if staging.skipped:
+        raise TransferIncompleteError(
+            f"not everything was sent: {len(staging.skipped)} left out",
+            why="\n".join(map(cell, staging.skipped[:_MOST_LISTED])),
+            remedy="all the others are there. Make these readable, and name what links lead to",
+        )
+    return status
+
+
+def _source(staging: Staging, text: str, *, recursive: bool) -> str:
+    with rights.reading(text):
+        path = local_path(text)
+    copy = staging.source(text, recursive=recursive)
+    if copy is None:
+        return path
+    return f"{copy}/." if path.endswith("/.") else str(copy)
 
 
 def receive(args: argparse.Namespace) -> int:
     node, paths = split_sources(args.sources)
-    path = local_path(args.path)
-    return _run(args, {"direction": "receive", "node": node, "paths": paths, "path": path})
+    with rights.reading(args.path):
+        path = local_path(args.path)
+        is_directory = path.endswith(("/", "/.")) or os.path.isdir(path)
+    request = {"direction": "receive", "node": node, "paths": paths, "path": path}
+    with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
+        inbox = staging.destination(args.path)
+        if inbox is None:
+            return _run(args, request)
+        into = is_directory or len(paths) > 1 or paths[0].endswith("/.")
+
+        def target(name: str) -> Path:
+            return Path(path, name) if into else Path(path)
+
+        def deliver() -> None:
+            for received in sorted(inbox.iterdir()):
+                staging.deliver(received, target(received.name), overwrite=args.overwrite)
+
+        for source in () if args.overwrite else paths:
+            refuse_existing(target(os.path.basename(source.rstrip("/"))))
+        return _run(args, request | {"path": f"{inbox}/"}, when_done=deliver)
 
 
-def _run(args: argparse.Namespace, request: dict[str, Any]) -> int:
+def _run(
+    args: argparse.Namespace, request: dict[str, Any], when_done: Callable[[], None] | None = None
+) -> int:
     request |= {
         "recursive": args.recursive,
         "overwrite": args.overwrite,
@@ -213,10 +257,15 @@ def _run(args: argparse.Namespace, request: dict[str, Any]) -> int:
     request |= {name: value for name, value in chosen.items() if value is not None}
     screen = open_screen(sys.stderr, silent=args.json or args.quiet or args.detach)
     with contextlib.closing(screen):
-        return _run_on(screen, args, request)
+        return _run_on(screen, args, request, when_done)
 
 
-def _run_on(screen: Screen, args: argparse.Namespace, request: dict[str, Any]) -> int:
+def _run_on(
+    screen: Screen,
+    args: argparse.Namespace,
+    request: dict[str, Any],
+    when_done: Callable[[], None] | None,
+) -> int:
     follower = Follower(args, screen.say)
     try:
         view = follower.client.post("transfers", request, f"{request['direction']} the files")
@@ -237,6 +286,8 @@ def _run_on(screen: Screen, args: argparse.Namespace, request: dict[str, Any]) -
         screen.close()
         return _cancel(follower, view["id"])
     screen.close()
+    if when_done is not None and view["state"] == "done":
+        when_done()
     return _report(view, args)
 
 

@@ -14,6 +14,7 @@ from novacron.cli.actions import (
     add_task_options,
     part,
 )
+from novacron.cli.admin.staging import Staging
 from novacron.cli.client import client_for
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import Subparsers
@@ -153,8 +154,11 @@ def show(args: argparse.Namespace) -> int:
 
 def train(args: argparse.Namespace) -> int:
     path = f"models/{part(args.model)}/train"
-    body = {"seed": args.seed, "traces": args.traces, "promote": args.promote}
-    with Work(args) as work:
+    detaching_option = "--no-wait" if args.no_wait else ""
+    with Staging(args, detaching_option=detaching_option) as staging, Work(args) as work:
+        copy = args.traces and staging.source(args.traces, recursive=True)
+        traces = str(copy) if copy else args.traces
+        body = {"seed": args.seed, "traces": traces, "promote": args.promote}
         return work.carry_out([lambda client: client.post(path, body)], _trained)
 
 

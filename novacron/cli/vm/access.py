@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from novacron import rights
 from novacron.cli.actions import add_node_action, part
 from novacron.cli.client import CHANGE_DEADLINE, client_for
 from novacron.cli.context_file import LOCAL
@@ -269,7 +270,22 @@ def run_ssh(args: argparse.Namespace) -> int:
     }
     command = ["ssh", *(word for pair in options.items() for word in ("-o", "=".join(pair)))]
     sys.stdout.flush()
-    os.execvp("ssh", [*command, vm["name"], *arguments])
+    os.execvp("ssh", [*command, *_identities_behind_sudo(), vm["name"], *arguments])
+
+
+_SSH_KEYS = ("id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk")
+
+
+def _identities_behind_sudo() -> list[str]:
+    """Options that offer the keys of the person behind sudo, since `sudo novacron vm create --ssh-key
+    ~/.ssh/…` installed one of those. Naming any key turns ssh's defaults off, so root's follow."""
+    person = os.environ.get("SUDO_USER")
+    if not person or rights.caller_uid() != 0:
+        return []
+    keys = (
+        os.path.expanduser(f"~{user}/.ssh/{name}") for user in (person, "") for name in _SSH_KEYS
+    )
+    return [word for key in dict.fromkeys(keys) if os.path.isfile(key) for word in ("-i", key)]
 
 
 _LOGINS = ("debian", "ubuntu", "fedora", "rocky", "arch", "alpine", "opensuse", "freebsd")

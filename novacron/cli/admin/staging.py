@@ -1,0 +1,237 @@
+"""Copies between the caller's files and the data directory, for paths that the node opens itself.
+
+The service sees no home directory and writes only to its own. So ``send``, ``receive`` and ``ml train``
+give it a copy in ``DATA_DIR/staging``, which lasts as long as the command.
+"""
+
+from __future__ import annotations
+
+import argparse
+import errno
+import fcntl
+import os
+import secrets
+import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from novacron import installation, rights
+from novacron.cli.stored import ArgumentError
+from novacron.config.options import find_data_directory
+
+_HIDDEN_FROM_SERVICE = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
+"""By ProtectHome= and PrivateTmp= of novacron.service."""
+
+_BLOCK_BYTES = 8 * 1024 * 1024
+
+
+class Staging:
+    """The copies of one command. Use it in ``with``; it creates nothing until a path needs it."""
+
+    def __init__(self, args: argparse.Namespace, *, detaching_option: str = "") -> None:
+        """*detaching_option*: the option, if given, that ends the command before the node is done."""
+        # Only a command that runs as the node's user means this host's node and can write there.
+        self._enabled = rights.is_standing_in() and not getattr(args, "at_node", None)
+        self._root = find_data_directory(args, os.environ) if self._enabled else Path()
+        self._detaching_option = detaching_option
+        self._cleanup = ExitStack()
+        self.skipped: list[str] = []
+        """What was left out of a directory, each with the reason."""
+
+    def __enter__(self) -> Staging:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self._cleanup.close()
+
+    def source(self, text: str, *, recursive: bool) -> Path | None:
+        """A copy of the file or directory *text*; None if the node can read the original."""
+        path = Path(text)
+        if not self._enabled or rights.belongs_to_node(path):
+            return None
+        if not self._is_hidden(path) and _is_readable_tree(path):
+            return None
+        with _explained("read", path):
+            with rights.reading(path):
+                found = path.stat()
+            if stat.S_ISDIR(found.st_mode) and not recursive:
+                raise ArgumentError(
+                    f"cannot send {text}", why="it is a directory", remedy="add --recursive"
+                )
+            name = "content" if path.name in ("", "..") else path.name
+            copy = self._new_directory(text) / name
+            self._copy(path, copy, found, overwrite=False)
+        return copy
+
+    def destination(self, text: str) -> Path | None:
+        """An empty directory to receive into; None if the node can write to *text* itself."""
+        path = Path(text)
+        if not self._enabled or rights.belongs_to_node(path):
+            return None
+        with _explained("write to", path):
+            with rights.as_caller():
+                directory = next(one for one in (path, *path.absolute().parents) if one.is_dir())
+            if not self._is_hidden(path) and os.access(directory, os.W_OK | os.X_OK):
+                return None
+            # Before the transfer, which may take hours.
+            with rights.writing(directory / "file"):
+                if not os.access(directory, os.W_OK | os.X_OK):
+                    raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+            return self._new_directory(text)
+
+    def deliver(self, received: Path, target: Path, *, overwrite: bool) -> None:
+        """Copy the file or directory *received* to *target*, which the caller named."""
+        with _explained("write to", target):
+            with rights.as_caller():
+                missing = [one for one in target.parents if not one.exists()]
+            for directory in reversed(missing):
+                with rights.writing(directory):
+                    directory.mkdir(0o700)
+            self._copy(received, target, received.lstat(), overwrite=overwrite)
+
+    def _is_hidden(self, path: Path) -> bool:
+        with rights.as_caller():
+            real = Path(os.path.realpath(path))
+        hidden = any(real.is_relative_to(one) for one in _HIDDEN_FROM_SERVICE)
+        return hidden and installation.is_service_directory(self._root)
+
+    def _new_directory(self, text: str) -> Path:
+        if self._detaching_option:
+            raise ArgumentError(
+                f"cannot use {self._detaching_option} with {text}",
+                why="the node has no access to that path, so this command has to copy the files",
+                remedy=f"leave out {self._detaching_option}, or use a path in {self._root}/transfers",
+            )
+        area = self._root / "staging"
+        area.mkdir(0o700, exist_ok=True)
+        # Each command holds a shared lock. Whoever is alone removes what killed commands have left.
+        lock = os.open(area, os.O_RDONLY | os.O_DIRECTORY)
+        self._cleanup.callback(os.close, lock)
+        with suppress(BlockingIOError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            for left in area.iterdir():
+                _remove_tree(left)
+        fcntl.flock(lock, fcntl.LOCK_SH)
+        directory = Path(tempfile.mkdtemp(dir=area))
+        self._cleanup.callback(_remove_tree, directory)
+        return directory
+
+    def _copy(self, source: Path, target: Path, found: os.stat_result, *, overwrite: bool) -> None:
+        """Each side is opened with its own rights. Permissions and times are kept, as in a transfer."""
+        if stat.S_ISREG(found.st_mode):
+            _copy_file(source, target, overwrite=overwrite)
+            return
+        if not stat.S_ISDIR(found.st_mode):
+            raise OSError(errno.EINVAL, "it is neither a file nor a directory", str(source))
+        with rights.reading(source):
+            entries = {entry: entry.lstat() for entry in sorted(source.iterdir())}
+        with rights.writing(target):
+            if is_new := not target.is_dir():
+                target.mkdir(0o700)
+        for entry, status in entries.items():
+            if stat.S_ISDIR(status.st_mode) or stat.S_ISREG(status.st_mode):
+                with rights.reading(entry):
+                    why = "" if os.access(entry, os.R_OK) else os.strerror(errno.EACCES)
+            else:
+                why = "it is a symbolic link or a special file"
+            if why:
+                self.skipped.append(f"{entry}: {why}")
+            else:
+                self._copy(entry, target / entry.name, status, overwrite=overwrite)
+        if is_new:
+            with rights.writing(target):
+                _keep_attributes(target, found)
+
+
+def refuse_existing(target: Path) -> None:
+    """Raise ArgumentError if the file *target* is there."""
+    with rights.writing(target):
+        if os.path.lexists(target) and not target.is_dir():
+            raise ArgumentError(
+                f"cannot write {target}",
+                why="it is there already",
+                remedy="replace it with --overwrite",
+            )
+
+
+def _is_readable_tree(path: Path) -> bool:
+    if not os.access(path, os.R_OK):
+        return False
+    if not path.is_dir():
+        return True
+    return os.access(path, os.X_OK) and all(
+        entry.is_symlink() or _is_readable_tree(entry) for entry in path.iterdir()
+    )
+
+
+def _copy_file(source: Path, target: Path, *, overwrite: bool) -> None:
+    if not overwrite:
+        refuse_existing(target)
+    with rights.reading(source):
+        original = source.open("rb", buffering=0)
+    part = target.with_name(f".{secrets.token_hex(4)}.novacron-part")
+    with original, rights.writing(target):
+        found = os.fstat(original.fileno())
+        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            _copy_data(original.fileno(), descriptor, found.st_size)
+            _keep_attributes(descriptor, found)
+            os.fsync(descriptor)
+            part.replace(target)
+        finally:
+            os.close(descriptor)
+            part.unlink(missing_ok=True)
+
+
+def _copy_data(source: int, target: int, size_bytes: int) -> None:
+    """Holes stay holes: disks of VMs are mostly that."""
+    os.ftruncate(target, size_bytes)
+    offset = 0
+    while offset < size_bytes:
+        try:
+            offset = os.lseek(source, offset, os.SEEK_DATA)
+        except OSError as exc:
+            if exc.errno == errno.ENXIO:
+                return  # The rest is a hole.
+            raise
+        end = os.lseek(source, offset, os.SEEK_HOLE)
+        os.lseek(target, offset, os.SEEK_SET)
+        while offset < end and (
+            copied := os.sendfile(target, source, offset, min(_BLOCK_BYTES, end - offset))
+        ):
+            offset += copied
+
+
+def _keep_attributes(target: Path | int, found: os.stat_result) -> None:
+    # No set-user-ID bit: the copy may become root's.
+    os.chmod(target, found.st_mode & 0o777)
+    os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
+
+
+def _remove_tree(path: Path) -> None:
+    """Unlike :func:`shutil.rmtree`, also where a copied directory is read-only."""
+    with suppress(OSError):
+        if path.is_symlink() or not path.is_dir():
+            path.unlink()
+            return
+        path.chmod(0o700)
+        for entry in path.iterdir():
+            _remove_tree(entry)
+        path.rmdir()
+
+
+@contextmanager
+def _explained(doing: str, path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as exc:
+        is_full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
+        raise ArgumentError(
+            f"cannot {doing} {path}",
+            why=exc.strerror or str(exc),
+            remedy="free space there and in the data directory, which holds a copy meanwhile"
+            if is_full
+            else "check the path and its permissions",
+        ) from exc
