@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from novacron import rights
 from novacron.cli.client import NodeLacksError
 from novacron.cli.context_file import LOCAL
 from novacron.cli.node.logs import LogFiles
@@ -67,7 +68,8 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
             findings["node"] = node._replace(remedy=remedy)
     if not isinstance(error, ConfigError | DeniedError):
         findings["last-error"] = _last_error(data, in_journal=service is not None)
-    findings["data"] = _data_directory(data.root, service.get("User") if service else None)
+    with rights.as_node():
+        findings["data"] = _data_directory(data.root, service.get("User") if service else None)
     return [(check, finding) for check, finding in findings.items() if finding is not None]
 
 
@@ -155,7 +157,11 @@ def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
         lines = _output("journalctl", match, "-b", "-q", "-n", "200", "-o", "cat").splitlines()
     if not lines:
         command = "novacron logs --level warning"
-        with contextlib.suppress(NovaCronError), LogFiles(data.log / "novacron.log") as files:
+        with (
+            rights.as_node(),
+            contextlib.suppress(NovaCronError),
+            LogFiles(data.log / "novacron.log") as files,
+        ):
             files.go_back(200, lambda record: True, None)
             lines = [line.decode(errors="replace") for line in files.lines()]
     message = last_error(lines)

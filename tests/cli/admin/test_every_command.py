@@ -166,6 +166,7 @@ def test_anybody_else_is_told_the_group(host: Host, words: dict[str, str]) -> No
         # What needs a file of theirs fails on that, and may not need the node at all.
         if not name.startswith(OPEN_TO_ALL) and "./" not in line:
             result = host.run("outsider", *shlex.split(line.format(who="outsider", **words)))
-            if result.status == 0 or f"group {GROUP}" not in result.err:
-                untold[line] = result.err
+            said = " ".join((result.out + result.err).split())
+            if result.status == 0 or f"group {GROUP}" not in said:
+                untold[line] = said
     assert not untold
