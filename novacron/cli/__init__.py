@@ -163,9 +163,11 @@ def _run(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str])
     from novacron.cli.context_file import check_local
     from novacron.cli.parser import add_leading
 
+    # First: leading options give every command a `context`.
+    args.asks_node = dispatch.asks_node(args)
     add_leading(args, leading)
     # The admin service gets commands that were checked already.
-    if hasattr(args, "settings") and not dispatch.asks_node(args) and not rights.is_acting():
+    if hasattr(args, "settings") and not args.asks_node and not rights.is_acting():
         check_local(args)
     return dispatch.run(args, typed, lambda: int(args.run(args)))
 

@@ -109,8 +109,8 @@ def test_a_reader_that_has_seen_enough_is_no_error() -> None:
 def test_boot_becomes_the_boot_process_with_its_options(monkeypatch: pytest.MonkeyPatch) -> None:
     called: list[tuple[str, list[str]]] = []
     monkeypatch.setattr(os, "execv", lambda file, argv: called.append((file, argv)))
-    main(["boot", "--check", "--config", "node.yaml"])
-    expected = [sys.executable, "-m", "novacron.boot", "--check", "--config", "node.yaml"]
+    main(["boot", "--exit-when-ready", "--config", "node.yaml"])
+    expected = [sys.executable, "-m", "novacron.boot", "--exit-when-ready", "--config", "node.yaml"]
     assert called == [(sys.executable, expected)]
 
 

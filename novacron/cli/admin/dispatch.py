@@ -78,7 +78,7 @@ def uses_data_directory(args: argparse.Namespace) -> bool:
         return usual_file(os.F_OK) != usual_file(os.R_OK)
     if _is_one_of(args, _NAME_PATHS_TO_NODE):
         return not args.address and chosen(args) == LOCAL
-    return not asks_node(args)
+    return not args.asks_node
 
 
 def _run_as_node(args: argparse.Namespace, root: Path, command: Callable[[], int]) -> int:

@@ -67,6 +67,11 @@ def test_a_member_gets_no_rights_of_root(host: Host) -> None:
     assert "ermission" in result.err
 
 
+@pytest.mark.parametrize("who", ["sudo", "member"])
+def test_options_before_the_command_change_no_rights(host: Host, who: str) -> None:
+    assert "novacron" in host.ok(who, "--data-dir", str(host.data), "logs", "--json")
+
+
 def test_an_interrupt_reaches_a_command_in_the_service(host: Host) -> None:
     assert host.run("member", "logs", "--follow", interrupt=True).status == EXIT_INTERRUPTED
 
