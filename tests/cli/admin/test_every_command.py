@@ -33,7 +33,7 @@ LINES = {
     "send": ["./disk.raw {self}:x --deadline 1s"],
     "receive": ["{self}:x ./{who}.received --deadline 1s"],
     "transfers limit": ["nothing 1M"],
-    "hde train": ["--samples ./samples --output ./{who}.dictionary"],
+    "hde train": ["--samples ./samples --size 1024 --output ./{who}.dictionary"],
     "config check": ["", "./own.yaml"],
     "config explain": ["api.port"],
     "join": ["{rest} --token-file ./join.token"],
@@ -53,6 +53,8 @@ LINES = {
     ],
     "vm export": ["{who} ./{who}.tar"],
     "vm import": ["./{who}.tar --name {who}-again"],
+    "vm edit": ["nothing --memory 1G"],
+    "vm migrate": ["nothing --to other"],
     "vm exec": ["nothing true"],
     "vm port": ["nothing 22"],
     "vm disk add": ["nothing data 1M"],
@@ -169,4 +171,4 @@ def test_anybody_else_is_told_the_group(host: Host, words: dict[str, str]) -> No
             said = " ".join((result.out + result.err).split())
             if result.status == 0 or f"group {GROUP}" not in said:
                 untold[line] = said
-    assert not untold
+    assert not untold, untold

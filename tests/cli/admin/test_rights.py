@@ -79,7 +79,7 @@ def test_an_interrupt_reaches_a_command_in_the_service(host: Host) -> None:
 def test_root_boots_no_node_on_another_users_data(host: Host) -> None:
     command = [sys.executable, "-m", "novacron", "boot", "--data-dir", str(host.data)]
     result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert (result.returncode, "refusing to boot" in result.stderr) == (1, True)
+    assert (result.returncode, "Refusing to boot" in result.stderr) == (1, True)
 
 
 def test_a_boot_on_the_services_data_points_to_systemctl(
