@@ -93,15 +93,15 @@ def acting_for(parties: Parties) -> Iterator[None]:
 
 
 def as_node() -> AbstractContextManager[None]:
-    return _as(_parties and _parties.node)
+    return _as(_parties.node if _parties else None)
 
 
 def as_caller() -> AbstractContextManager[None]:
-    return _as(_parties and _parties.caller)
+    return _as(_parties.caller if _parties else None)
 
 
 def as_root() -> AbstractContextManager[None]:
-    return _as(_parties and User(0, 0, ()))
+    return _as(User(0, 0, ()) if _parties else None)
 
 
 def reading(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
