@@ -54,7 +54,7 @@ def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
 
 def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
     findings = host.json("doctor --timeout 5m")["findings"]
-    assert {one["status"] for one in findings if one["check"] in ("kvm", "limits")} == {"ok"}
+    assert {one["status"] for one in findings if one["check"] in ("kvm", "cgroups")} == {"ok"}
 
 
 def test_it_is_restored_from_a_memory_snapshot(host: EmulatedHost) -> None:
