@@ -82,7 +82,7 @@ def test_a_vm_fails_over_when_its_host_loses_power(site: Site, hosts: list[Host]
 
     lost.boot()
     site.wait_for_voters()
-    wait_for(lambda: not lost.json("vm list --here"), "the old host to give up its record")
+    wait_for(lambda: not lost.json("vm list --here")["vms"], "the old host to give up its record")
     assert not lost.qemu_pids()
     heir.novacron("vm stop db --force")
     assert not heir.qemu_pids()

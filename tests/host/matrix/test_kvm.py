@@ -46,10 +46,10 @@ def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
     guests.wait_for_counting(host, "web")
     assert uses_kvm(host)
     [pid] = host.qemu_pids()
-    limit = host.run(f"cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
+    limit = host.run(f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
     assert 64 * 2**20 < int(limit) < 2**30
-    # The emulated CPU has AVX2, and a single node gives the best model too.
-    assert "Westmere" not in host.json("vm show web")["cpu_model"]
+    # A single node gives the best model too, with the mitigation that the emulated CPU has.
+    assert {"+avx2", "+virt-ssbd"} <= set(host.json("vm show web")["cpu_model"].split(","))
 
 
 def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
