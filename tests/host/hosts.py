@@ -67,6 +67,12 @@ class Shell(ABC):
         done = self.attempt(f"sudo novacron vm show {vm} --json")
         return json.loads(done.stdout)["state"] if done.returncode == 0 else None
 
+    def passed_checks(self, options: str = "") -> set[str]:
+        """Those of the doctor that found all in order. No check may fail."""
+        findings = self.json(f"doctor {options}")["findings"]
+        others = {one["check"] for one in findings if one["status"] != "ok"}
+        return {one["check"] for one in findings} - others
+
     def qemu_pids(self) -> set[str]:
         return set(self.attempt("pgrep -u novacron-vm qemu-system").stdout.split())
 

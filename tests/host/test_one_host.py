@@ -153,7 +153,7 @@ def test_guests_shut_down_with_the_host_and_return(host: Host, db: str) -> None:
     assert boot_id(host, db) != booted
     assert host.state("copy") == "stopped"
     assert host.run("systemctl --failed --plain --no-legend 'novacron*'") == ""
-    host.novacron("doctor")
+    assert {"vm", "shutdown", "launcher", "pool fast"} <= host.passed_checks()
 
 
 def test_removal_deletes_no_disk(host: Host, db: str) -> None:

@@ -31,7 +31,7 @@ def db(hosts: list[Host]) -> str:
 
 
 def test_the_doctor_finds_etcd_and_the_shared_pool_in_order(hosts: list[Host]) -> None:
-    hosts[1].novacron("doctor")
+    assert {"etcd", "quorum", "pool team"} <= hosts[1].passed_checks()
 
 
 def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(

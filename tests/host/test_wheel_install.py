@@ -27,4 +27,4 @@ def test_the_package_takes_over_a_wheel_with_its_vms_and_settings(site: Site) ->
     assert host.path("/opt/novacron/notes").exists()
     guests.wait_for_counting(host, "old")
     assert host.qemu_pids() == pids
-    host.novacron("doctor")
+    assert {"vm", "shutdown", "launcher"} <= host.passed_checks()

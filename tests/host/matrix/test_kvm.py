@@ -53,8 +53,7 @@ def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
 
 
 def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
-    findings = host.json("doctor --timeout 5m")["findings"]
-    assert {one["status"] for one in findings if one["check"] in ("kvm", "cgroups")} == {"ok"}
+    assert {"kvm", "cgroups", "vm"} <= host.passed_checks("--timeout 5m")
 
 
 def test_it_is_restored_from_a_memory_snapshot(host: EmulatedHost) -> None:
@@ -70,6 +69,7 @@ def test_it_migrates_live_and_back(host: EmulatedHost) -> None:
         lambda: host.succeeds("sudo novacron vm migrate web --to second --dry-run"),
         "the second node",
     )
+    assert "not checked" not in host.novacron("vm migrate web --to second --dry-run")
     for destination in "second", host.name:
         before = guests.count(host, "web")
         host.novacron(f"vm migrate web --to {destination}")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from tests.host import builds, guests
-from tests.host.hosts import Host, Site, wait_for
+from tests.host.hosts import SHARED_POOL, Host, Site, wait_for
 
 RELEASE = "ca96932b"
 
@@ -20,7 +22,7 @@ def install_release(host: Host) -> None:
     # That release's unit starts neither a VM nor etcd without this.
     drop_in = host.path("/etc/systemd/system/novacron.service.d/calls.conf")
     drop_in.parent.mkdir()
-    drop_in.write_text("[Service]\nSystemCallFilter=@chown capset\n")
+    drop_in.write_text(f"[Service]\nSystemCallFilter=@chown capset\nReadWritePaths={SHARED_POOL}\n")
     host.install_wheel(checkout, *checkout.glob("dist/*.whl"), "Install")
     # Its commands run as the node's user, who must reach the operator's files.
     host.sudo = "sudo -u novacron"
@@ -41,8 +43,8 @@ def upgrade(site: Site, host: Host) -> None:
 
 def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
     first, second, third = (site.add_host() for _ in range(3))
-    for host in site.hosts:
-        install_release(host)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(install_release, site.hosts))
     site.form_cluster()
     guests.put_counter_image(first, "counter.qcow2")
     first.novacron("image import counter.qcow2 --pool team")
@@ -73,4 +75,4 @@ def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
 
     first.reboot()
     wait_for(lambda: first.state("web") == "running", "web to return")
-    first.novacron("doctor")
+    assert {"vm", "shutdown", "launcher", "etcd"} <= first.passed_checks()
