@@ -152,7 +152,7 @@ def test_guests_shut_down_with_the_host_and_return(host: Host, db: str) -> None:
     assert shutdowns_since == 1
     assert boot_id(host, db) != booted
     assert host.state("copy") == "stopped"
-    assert host.run("systemctl --failed --plain --no-legend 'novacron*'") == ""
+    assert host.run("systemctl list-units --failed --plain --no-legend 'novacron*'") == ""
     assert {"vm", "shutdown", "launcher", "pool fast"} <= host.passed_checks()
 
 

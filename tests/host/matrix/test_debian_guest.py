@@ -14,11 +14,11 @@ pytestmark = pytest.mark.timeout(3600)
 
 
 def ssh(host: Host, line: str) -> str:
-    return host.novacron(f"vm ssh web -i ~/.ssh/id_ed25519 -o BatchMode=yes '{line}'")
+    return host.novacron(f"vm ssh web -o BatchMode=yes '{line}'")
 
 
 def wait_for_ssh(host: Host) -> None:
-    login = "sudo novacron vm ssh web -i ~/.ssh/id_ed25519 -o BatchMode=yes true"
+    login = "sudo novacron vm ssh web -o BatchMode=yes true"
     wait_for(lambda: host.succeeds(login), "sshd in the guest")
 
 
