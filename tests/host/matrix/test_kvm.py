@@ -27,7 +27,10 @@ def host(site: Site) -> EmulatedHost:
     template.install()
     guests.put_counter_image(template, "counter.qcow2")
     template.novacron("image import counter.qcow2")
-    template.configure(api={"tls": "on"})
+    template.follow("Pools elsewhere")
+    template.configure(
+        api={"tls": "on"}, vm={"pools": {"team": "/srv/vms"}, "shared_pools": ["team"]}
+    )
     template.run("sudo systemctl restart novacron")
     template.path("/srv/second.yaml").write_text(SECOND_NODE)
     template.novacron("token create --role node --output join.token")
@@ -41,13 +44,16 @@ def uses_kvm(host: EmulatedHost) -> bool:
     return "kvm-vcpu" in host.run(f"sudo ls -l /proc/{pid}/fd")
 
 
+def has_memory_limit(host: EmulatedHost, pid: str) -> bool:
+    limit = host.attempt(f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
+    return limit.stdout.strip().isdecimal() and 64 * 2**20 < int(limit.stdout) < 2**30
+
+
 def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
     host.novacron("vm create web --image counter --memory 64M")
     guests.wait_for_counting(host, "web")
     assert uses_kvm(host)
-    [pid] = host.qemu_pids()
-    limit = host.run(f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
-    assert 64 * 2**20 < int(limit) < 2**30
+    assert has_memory_limit(host, *host.qemu_pids())
     # A single node gives the best model too, with the mitigation that the emulated CPU has.
     assert {"+avx2", "+virt-ssbd"} <= set(host.json("vm show web")["cpu_model"].split(","))
 
@@ -77,3 +83,25 @@ def test_it_migrates_live_and_back(host: EmulatedHost) -> None:
         assert uses_kvm(host)
         # A guest that had booted again would count on from its disk as well, after its BIOS.
         assert "-incoming" in host.run("pgrep --list-full qemu-system")
+
+
+def test_the_launcher_is_reloaded_and_restarted_under_cgroup_controllers(
+    host: EmulatedHost,
+) -> None:
+    def create(vm: str, options: str) -> str:
+        before = host.qemu_pids()
+        host.novacron(f"vm create {vm} --disk 16M --memory 64M --on {host.name} {options}")
+        [pid] = host.qemu_pids() - before
+        return pid
+
+    [web] = host.qemu_pids()
+    host.run("sudo systemctl reload novacron-launcher")
+    assert has_memory_limit(host, web)
+    host.run("sudo systemctl restart novacron-launcher")
+    db = create("db", "--pool team --on-node-loss restart")
+    assert has_memory_limit(host, db)
+    # Now the launcher outlives its unit, as the watchdog of db.
+    host.run("sudo systemctl restart novacron-launcher")
+    el = create("el", "--cpu-model host")
+    assert has_memory_limit(host, el)
+    assert host.qemu_pids() == {web, db, el}
