@@ -27,6 +27,7 @@ def run(redirected: str, *module: str, **environment: str) -> subprocess.Complet
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("streams", [">&-", "2>&-", "<&- >&- 2>&-", "2>/dev/full"])
 @pytest.mark.parametrize(("module", "status"), [(SHOW, 0), (UNKNOWN, 1), (CHECK, 0)])
 def test_a_command_does_the_same_whatever_becomes_of_its_words(

@@ -98,6 +98,7 @@ async def test_those_who_keep_up_are_written_to_at_once_also_when_the_first_has_
             assert len((await take(second))[0]["name"]) == length
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("events", ["off", "on"], indirect=True)
 async def test_a_slow_reader_is_cut_off_with_the_reason_and_resumes(
     node: Node, events: Events, monkeypatch: pytest.MonkeyPatch

@@ -353,6 +353,7 @@ def test_verify_finds_a_damaged_index_with_amcheck(made: Shared) -> None:
     assert "node_registration_pkey is damaged" in found
 
 
+@pytest.mark.slow
 @pytest.mark.root("mounts a file system")
 def test_a_full_disk_leaves_neither_a_backup_nor_a_change(made: Shared, tmp_path: Path) -> None:
     import subprocess

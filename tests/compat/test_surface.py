@@ -40,11 +40,13 @@ def test_everything_that_was_released_is_still_offered() -> None:
     _all_kept(_lost(today()))
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_two_nodes_still_answer_what_they_did(tmp_path: Path) -> None:
     _all_kept(_lost({"answer": _described(answers(tmp_path))}))
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_commands_for_vms_still_print_what_they_did() -> None:
     skip_without_enclosure()

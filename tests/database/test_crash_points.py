@@ -95,6 +95,7 @@ def test_a_first_boot_can_be_killed_anywhere(tmp_path: Path) -> None:
         assert files == ["novacron.db", "novacron.db.created"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backed_up", [True, False], ids=["with a backup", "without"])
 def test_a_repair_can_be_killed_anywhere(root: Path, tmp_path: Path, backed_up: bool) -> None:
     path = DataDirectory(root).database / "novacron.db"

@@ -188,6 +188,7 @@ def test_the_undo_step_is_harmless_without_its_backup(root: Path) -> None:
     assert file_of(root).read_bytes() == before
 
 
+@pytest.mark.slow
 def test_a_kill_in_the_middle_of_a_migration_is_recovered(root: Path, second: Path) -> None:
     dead = boot_in_child(root, second, TEST_KILL_IN_MIGRATION="1")
     assert dead.returncode == -signal.SIGKILL, dead.stderr

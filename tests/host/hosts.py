@@ -32,11 +32,12 @@ SYSTEM_CALLS = "bpf landlock_create_ruleset landlock_add_rule landlock_restrict_
 """nspawn forbids them by default. Without bpf, DevicePolicy= would silently do nothing."""
 
 
-def wait_for(condition: Callable[[], Any], what: str) -> Any:
-    deadline = time.monotonic() + DEADLINE_SECONDS
+def wait_for(condition: Callable[[], Any], what: str, *, patience: int = 1) -> Any:
+    """A larger *patience* waits longer and polls less often, which leaves the CPU to a guest."""
+    deadline = time.monotonic() + DEADLINE_SECONDS * patience
     while not (result := condition()):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.5)
+        time.sleep(0.5 * patience**2)
     return result
 
 

@@ -20,6 +20,7 @@ def text_file(path: Path, size: int) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_what_was_encoded_is_told_by_both_nodes_and_kept_over_a_restart(
     stopped: Pair, tmp_path: Path
 ) -> None:

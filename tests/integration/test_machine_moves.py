@@ -40,6 +40,7 @@ def hosts(stopped: Pair):
         yield one, two
 
 
+@pytest.mark.slow
 def test_user_data_of_any_size_that_a_machine_may_have_move_along(
     hosts: Pair, tmp_path: Path
 ) -> None:
@@ -58,6 +59,7 @@ def test_user_data_of_any_size_that_a_machine_may_have_move_along(
     assert _seed(two) == seed
 
 
+@pytest.mark.slow
 def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     hosts: Pair, tmp_path: Path
 ) -> None:

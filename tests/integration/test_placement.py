@@ -24,6 +24,7 @@ def hosts(stopped: Pair):
         yield stopped
 
 
+@pytest.mark.slow
 def test_machines_go_to_the_best_node_and_are_spread(hosts: Pair, tmp_path: Path) -> None:
     one, two = hosts
     disk = tmp_path / "debian-12.qcow2"

@@ -21,6 +21,7 @@ def image(tmp_path: Path) -> Path:
     return sparse_image(tmp_path / "disk.img", 256 * MIB, *blocks)
 
 
+@pytest.mark.slow
 def test_a_sparse_image_arrives_whole_and_sparse(nodes: Pair, image: Path) -> None:
     one, two = nodes
     os.utime(image, ns=(10**18, 10**18 + 7))

@@ -81,6 +81,7 @@ async def test_a_name_that_two_nodes_have_is_nobody_s(make_node: MakeNode) -> No
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
     make_node: MakeNode,
 ) -> None:

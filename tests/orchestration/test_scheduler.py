@@ -209,6 +209,7 @@ async def test_a_host_alone_asks_nobody_and_decides_nothing(host, monkeypatch):
         await ended(parts, await parts.machines.delete(DeleteVm(vm="db"), "ann"))
 
 
+@pytest.mark.slow
 async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch):
     a, b = pair
     await create(a, "one")

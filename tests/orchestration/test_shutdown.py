@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from novacron.orchestration.requests import DrainNode
 from tests.orchestration.hosts import create, ended, failure, until
 
@@ -11,6 +13,7 @@ async def shut_down(parts):
     return (await ended(parts, task))["moved"]
 
 
+@pytest.mark.slow
 async def test_marked_machines_leave_and_come_back_unless_an_operator_has_cordoned(hosts):
     async with hosts[1].running() as b:
         async with hosts[0].running() as a:

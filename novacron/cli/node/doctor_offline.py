@@ -68,8 +68,8 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
             findings["node"] = node._replace(remedy=remedy)
     if not isinstance(error, ConfigError | DeniedError):
         findings["last-error"] = _last_error(data, in_journal=service is not None)
-    with rights.as_node():
-        findings["data"] = _data_directory(data.root, service.get("User") if service else None)
+    # With the caller's rights: it looks for what the node's user cannot reach, and opens no file.
+    findings["data"] = _data_directory(data.root, service.get("User") if service else None)
     return [(check, finding) for check, finding in findings.items() if finding is not None]
 
 

@@ -267,6 +267,7 @@ async def test_reflection_has_all_that_a_call_needs(node: Any, version: str) -> 
         assert answer.FromString(raw).role == "viewer"
 
 
+@pytest.mark.slow
 async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(
     node: Any, tmp_path: Path
 ) -> None:

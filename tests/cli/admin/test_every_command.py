@@ -143,6 +143,7 @@ def words(host: Host) -> dict[str, str]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("who", ["sudo", "member"])
 def test_an_administrator_runs_every_command(host: Host, words: dict[str, str], who: str) -> None:

@@ -43,6 +43,7 @@ def inbox(host: Host) -> Iterator[Path]:
         first.wait(120)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["sudo", "member"])
 def test_files_go_from_a_home_to_another_node_and_back(host: Host, inbox: Path, who: str) -> None:
     peer = (host.top / "peer").read_text()
@@ -78,6 +79,7 @@ def test_a_link_in_a_directory_is_left_out_and_named(host: Host, inbox: Path) ->
     assert os.listdir(inbox / "tree") == ["file"]
 
 
+@pytest.mark.slow
 def test_a_backup_from_a_home_is_restored(host: Host, inbox: Path) -> None:
     host.ok("member", "database", "backup", "saved.ncb")
     host.ok("sudo", "stop")

@@ -108,6 +108,7 @@ def scrub(record: dict[str, Any]) -> None:
         record["target"] = "token:nobody"
 
 
+@pytest.mark.slow
 def test_a_rewritten_or_shortened_log_is_found_by_its_anchors_and_an_untouched_one_passes(
     machine: Machine, tmp_path: Path
 ) -> None:

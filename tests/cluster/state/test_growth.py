@@ -25,6 +25,7 @@ async def value_of(node: StateNode, key: str) -> bytes:
     return entry.value
 
 
+@pytest.mark.slow
 async def test_the_life_of_a_cluster(tmp_path: Path) -> None:
     """One test: three voters take their time to come about."""
     async with state_nodes(tmp_path, 3) as nodes:

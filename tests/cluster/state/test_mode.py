@@ -110,6 +110,7 @@ async def write_known(nodes):
         await node.service.store.put(prefix_of(node.id) + "known", b"1")
 
 
+@pytest.mark.slow
 async def test_each_cell_of_the_table(tmp_path_factory, monkeypatch):
     monkeypatch.setattr(mode, "LEADERLESS", 1.5)
     monkeypatch.setattr(mode, "READ_EVERY", 0.2)

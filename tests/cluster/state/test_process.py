@@ -50,6 +50,7 @@ async def until_refused(voter: StateNode, revoked: TrustNode, *, but: TrustNode)
             await trio.sleep(0.1)
 
 
+@pytest.mark.slow
 async def test_three_voters_refuse_revoked_peers_and_keep_their_quorum(tmp_path: Path) -> None:
     async with state_nodes(tmp_path, 3) as nodes:
         first = nodes[0]

@@ -122,6 +122,7 @@ def items(server: PostgreSQL) -> set[int]:
     return {int(line) for line in server.psql("SELECT id FROM item").split()}
 
 
+@pytest.mark.slow
 async def test_a_store_goes_on_with_the_promoted_server_and_never_with_the_one_it_replaced(
     world: World,
 ) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.host import builds, guests
+from tests.host import builds
 from tests.host.builds import run
 from tests.host.hosts import Host, Site, wait_for
 
@@ -19,7 +19,7 @@ def ssh(host: Host, line: str) -> str:
 
 def wait_for_ssh(host: Host) -> None:
     login = "sudo novacron vm ssh web -o BatchMode=yes true"
-    wait_for(lambda: host.succeeds(login), "sshd in the guest")
+    wait_for(lambda: host.succeeds(login), "sshd in the guest", patience=4)
 
 
 def boot_id(host: Host) -> str:
@@ -82,7 +82,6 @@ def test_its_file_system_is_clean_after_the_host_rebooted(site: Site, hosts: lis
     assert "needs_recovery" not in run("dumpe2fs", "-h", file_system)
     run("e2fsck", "-fn", file_system)
     second.boot()
-    guests.wait_for_agent(first, "web")
     wait_for_ssh(first)
     assert boot_id(first) != booted
     assert ssh(first, "cat last-words") == "not synced"

@@ -34,6 +34,7 @@ async def idle(parts):
     await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
 
 
+@pytest.mark.slow
 async def test_a_running_machine_is_exported_and_imported_as_another(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)

@@ -30,6 +30,7 @@ async def clone(parts, name, **more):
     return await ended(parts, await parts.machines.clone(wanted, "test"))
 
 
+@pytest.mark.slow
 async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))

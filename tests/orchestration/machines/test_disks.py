@@ -60,6 +60,7 @@ async def disks(parts):
     return {name: int(size) for name, size in map(str.split, said.splitlines()) if name != "seed"}
 
 
+@pytest.mark.slow
 async def test_a_running_machine_gets_larger_and_more_disks_and_gives_them_back(host):
     async with host.running() as parts:
         await boot_with_disk(parts)

@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 
+import pytest
 import trio
 
 from novacron.config.schema import OrchestrationSettings, VmSettings
@@ -50,6 +51,7 @@ def test_the_order_is_the_reverse_of_after_also_through_others_and_despite_cycle
     assert dependents(machines) == expected
 
 
+@pytest.mark.slow
 async def test_a_paused_guest_shuts_down_cleanly_and_returns(host):
     async with host.running() as parts:
         machine = await boot(parts, restart="no")

@@ -109,6 +109,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert await shell(parts, "mkdir -p /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "four"
 
 
+@pytest.mark.slow
 async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(host):
     async with host.running() as parts:
         await boot_with_disk(parts)

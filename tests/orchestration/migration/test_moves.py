@@ -74,6 +74,7 @@ async def test_a_guest_that_writes_all_the_time_loses_nothing(hosts):
         assert layers(here) == ["root.qcow2"]
 
 
+@pytest.mark.slow
 async def test_one_that_does_not_run_moves_and_one_is_shut_down_for_it(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", start=False)
@@ -110,6 +111,7 @@ async def test_what_cannot_go_is_refused_at_once_and_says_why(hosts):
         assert not b.tasks.list("active")
 
 
+@pytest.mark.slow
 async def test_what_lies_in_a_pool_that_both_mount_stays_there(hosts, tmp_path):
     for host in hosts:
         host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": ("team",)}

@@ -125,6 +125,7 @@ async def test_an_older_node_is_not_given_what_it_would_lose(hosts, monkeypatch)
             await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
 
 
+@pytest.mark.slow
 async def test_in_a_pool_that_both_mount_they_stay_where_they_are(hosts, tmp_path):
     for host in hosts:
         host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": ("team",)}

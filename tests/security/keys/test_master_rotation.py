@@ -71,6 +71,7 @@ def killed(scenario: str, root: Path, other: str, every: int = 1, **environment:
     return int(json.loads(result.stdout)["steps"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scenario", "writes"),
     [("in_place", 16), ("to_reference", 6), ("taken_over", 6), ("upgraded", 6)],

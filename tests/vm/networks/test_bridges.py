@@ -27,6 +27,7 @@ def learned_macs() -> set[str]:
     return {entry["mac"] for entry in entries}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("through_service", [False, True], ids=["as root", "through the service"])
 def test_frames_of_a_guest_reach_the_bridge(tmp_path: Path, through_service: bool) -> None:
     ip("link set lo up")

@@ -394,6 +394,7 @@ def lying(monkeypatch: pytest.MonkeyPatch, change: Callable[[Blocks], Blocks]) -
     monkeypatch.setattr(outgoing_file, "Blocks", lambda *fields: change(Blocks(*fields)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
