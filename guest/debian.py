@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from guest.archive import Archive
-from guest.build import FOLDER, GuestError, add_modules, build, run
+from guest.build import APPEND, FOLDER, GuestError, add_modules, build, run
 
 IMAGE = FOLDER / "debian.qcow2"
 USER = "debian"
@@ -35,8 +35,10 @@ FIRST = 2048
 """Where the file system begins, in sectors. GRUB lies before it."""
 DISK_BYTES = 1024**3
 
-BOOT = """\
-linux /boot/vmlinuz root=/dev/vda1 rw console=ttyS0 quiet no_timer_check
+# Under emulation on a busy machine, udev needs more than the 90 s that systemd waits for a device.
+BOOT = f"""\
+linux /boot/vmlinuz root=/dev/vda1 rw {APPEND} systemd.default_device_timeout_sec=1800 \
+systemd.default_timeout_start_sec=1800
 initrd /boot/initrd
 boot
 """
@@ -54,7 +56,9 @@ exec /bin/busybox switch_root /root /sbin/init
 FILES = {
     "etc/fstab": "/dev/vda1 / ext4 errors=remount-ro 0 1\n",
     "etc/network/interfaces": "auto lo\niface lo inet loopback\nsource /etc/network/interfaces.d/*\n",
-    "etc/cloud/cloud.cfg.d/90_seed.cfg": "datasource_list: [NoCloud, None]\nlocale: false\n",
+    "etc/cloud/cloud.cfg.d/90_seed.cfg": (
+        "datasource_list: [NoCloud, None]\nlocale: false\nssh_genkeytypes: [ed25519]\n"
+    ),
 }
 
 

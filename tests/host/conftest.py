@@ -37,5 +37,7 @@ def site(suite: str) -> Iterator[Site]:
 def pytest_runtest_makereport(item: pytest.Item) -> pytest.TestReport:
     report = yield
     if report.failed and (site := getattr(item, "funcargs", {}).get("site")):
-        report.sections += [(f"journal of {host.name}", host.journal()) for host in site.hosts]
+        for host in site.hosts:
+            report.sections.append((f"journal of {host.name}", host.journal()))
+            report.sections.append((f"guests of {host.name}", host.consoles()[-3000:]))
     return report

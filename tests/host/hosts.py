@@ -230,6 +230,11 @@ class Host(Shell):
         command = ("chroot", self.root, "journalctl", "--directory=/var/log/journal", *units)
         return subprocess.run(command, capture_output=True, text=True, errors="replace").stdout
 
+    def consoles(self) -> str:
+        """What its guests have printed. The host need not run."""
+        logs = self.path("/var/lib/novacron/vm/run").glob("*/console.log")
+        return "".join(log.read_text(errors="replace") for log in logs)
+
 
 class Site:
     """Hosts on one switch, with a directory that all of them mount."""

@@ -139,15 +139,10 @@ def test_needrestart_leaves_the_launcher_alone(host: Host, db: str) -> None:
     host.run("sudo apt remove needrestart; sudo systemctl reload novacron-launcher")
 
 
-def consoles(host: Host) -> str:
-    logs = host.path("/var/lib/novacron/vm/run").glob("*/console.log")
-    return "".join(log.read_text(errors="replace") for log in logs)
-
-
 def test_guests_shut_down_with_the_host_and_return(host: Host, db: str) -> None:
-    booted, shutdowns = boot_id(host, db), consoles(host).count("Power down")
+    booted, shutdowns = boot_id(host, db), host.consoles().count("Power down")
     host.shut_down("reboot")
-    shutdowns_since = consoles(host).count("Power down") - shutdowns
+    shutdowns_since = host.consoles().count("Power down") - shutdowns
     host.boot()
     assert shutdowns_since == 1
     assert boot_id(host, db) != booted
