@@ -32,6 +32,9 @@ def host(site: Site) -> EmulatedHost:
         api={"tls": "on"}, vm={"pools": {"team": "/srv/vms"}, "shared_pools": ["team"]}
     )
     template.run("sudo systemctl restart novacron")
+    template.put(template.home / "counter.qcow2", "shared.qcow2")
+    template.run("qemu-img resize shared.qcow2 2M")  # Equal content would be the same image.
+    template.novacron("image import shared.qcow2 --pool team")
     template.path("/srv/second.yaml").write_text(SECOND_NODE)
     template.novacron("token create --role node --output join.token")
     template.novacron(f"join 127.0.0.1:7400 {SECOND} --token-file join.token")
@@ -90,7 +93,8 @@ def test_the_launcher_is_reloaded_and_restarted_under_cgroup_controllers(
 ) -> None:
     def create(vm: str, options: str) -> str:
         before = host.qemu_pids()
-        host.novacron(f"vm create {vm} --disk 16M --memory 64M --on {host.name} {options}")
+        # Not an empty disk: its firmware would keep the host's only CPU busy.
+        host.novacron(f"vm create {vm} --image shared --memory 64M --on {host.name} {options}")
         [pid] = host.qemu_pids() - before
         return pid
 
