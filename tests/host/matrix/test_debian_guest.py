@@ -14,12 +14,16 @@ pytestmark = pytest.mark.timeout(3600)
 
 
 def ssh(host: Host, line: str) -> str:
-    return host.novacron(f"vm ssh web -o BatchMode=yes '{line}'")
+    """Waits for sshd, which an emulated guest may be too busy to run for a while after its boot."""
 
+    def attempt() -> list[str]:
+        done = host.attempt(f"sudo novacron vm ssh web -o BatchMode=yes 'echo logged in; {line}'")
+        if not done.stdout.startswith("logged in"):
+            return []
+        assert done.returncode == 0, done.stderr
+        return [done.stdout.removeprefix("logged in").strip()]
 
-def wait_for_ssh(host: Host) -> None:
-    login = "sudo novacron vm ssh web -o BatchMode=yes true"
-    wait_for(lambda: host.succeeds(login), "sshd in the guest", patience=4)
+    return wait_for(attempt, "sshd in the guest", patience=4)[0]
 
 
 def boot_id(host: Host) -> str:
@@ -36,7 +40,6 @@ def hosts(site: Site) -> list[Host]:
     first.follow("A first VM")
     second.install()
     site.form_cluster()
-    wait_for_ssh(first)
     return [first, second]
 
 
@@ -55,7 +58,6 @@ def test_it_migrates_and_outlives_an_upgrade(hosts: list[Host]) -> None:
     assert boot_id(first) == booted
     for host in hosts:
         host.upgrade()
-    wait_for_ssh(first)
     assert boot_id(first) == booted
     assert second.qemu_pids() == {pid}
 
@@ -82,6 +84,5 @@ def test_its_file_system_is_clean_after_the_host_rebooted(site: Site, hosts: lis
     assert "needs_recovery" not in run("dumpe2fs", "-h", file_system)
     run("e2fsck", "-fn", file_system)
     second.boot()
-    wait_for_ssh(first)
     assert boot_id(first) != booted
     assert ssh(first, "cat last-words") == "not synced"
