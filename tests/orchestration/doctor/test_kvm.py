@@ -1,9 +1,12 @@
 """Each reason for emulation has its own remedy."""
 
 import os
+import shutil
+import tempfile
 
 import pytest
 
+from novacron.orchestration.doctor import kvm
 from novacron.orchestration.doctor.kvm import KvmFacts, check_kvm, judge_kvm
 
 ABSENT = "open: No such file or directory"
@@ -43,7 +46,11 @@ def test_a_repaired_kvm_needs_a_restart_of_the_node():
     assert judge_kvm(facts("microseconds: 40"), "auto", "kvm").status == "ok"
 
 
-async def test_the_launcher_runs_the_test(launcher):
-    finding = await check_kvm(launcher, "auto", "")
+async def test_the_launcher_runs_the_test(launcher, monkeypatch):
+    # A copy, because the checkout may be closed to the user that VMs run as.
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o755)
+        monkeypatch.setattr(kvm, "PROGRAM", shutil.copy(kvm.PROGRAM, directory))
+        finding = await check_kvm(launcher, "auto", "")
     assert (finding.code in ("kvm.absent", "kvm.module")) != os.path.exists("/dev/kvm")
     assert (await check_kvm(launcher, "tcg", "tcg")).code == "kvm.disabled"
