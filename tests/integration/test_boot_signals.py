@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import signal
 import socket
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -71,7 +73,12 @@ def test_a_signal_before_the_boot_began_ends_the_process_without_a_traceback(
         # Once this opens, the node waits for its configuration and has not begun to boot.
         with fifo.open("w"):
             node.send(signal.SIGHUP)
-            node.send(number)
+            # Python defers a signal that arrives just before its read(2) until that returns: send again.
+            for _ in range(20):
+                node.send(number)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    node.process.wait(5)
+                    break
             assert node.wait_exit() == 0
         assert "stopped before the boot began" in node.text()
         assert "Traceback" not in node.text()
