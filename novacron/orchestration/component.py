@@ -41,10 +41,6 @@ if TYPE_CHECKING:
     from novacron.orchestration.hosts.forwarder import Forwarder
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
-    from novacron.orchestration.machines.agent import Agent
-    from novacron.orchestration.machines.images import Images
-    from novacron.orchestration.machines.lifetimes import Learner
-    from novacron.orchestration.machines.service import Machines
     from novacron.orchestration.metrics.usage import Usage
     from novacron.orchestration.migration.drains import Drains
     from novacron.orchestration.migration.source import MigrationSource
@@ -54,6 +50,10 @@ if TYPE_CHECKING:
     from novacron.orchestration.scheduler.rebalancer import Rebalancer
     from novacron.orchestration.scheduler.service import Scheduler
     from novacron.orchestration.tasks.queue import Tasks
+    from novacron.orchestration.vms.agent import Agent
+    from novacron.orchestration.vms.images import Images
+    from novacron.orchestration.vms.lifetimes import Learner
+    from novacron.orchestration.vms.service import Machines
 
 log = logging.getLogger("novacron.orchestration")
 

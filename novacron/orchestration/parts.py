@@ -14,19 +14,6 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
 from novacron.orchestration.events import Events
-from novacron.orchestration.machines.admission import Admission
-from novacron.orchestration.machines.agent import Agent
-from novacron.orchestration.machines.archives import Archives
-from novacron.orchestration.machines.clones import Clones
-from novacron.orchestration.machines.disks import Disks
-from novacron.orchestration.machines.images import Images
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.layers import Layers
-from novacron.orchestration.machines.lifetimes import Learner
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.provisioner import Provisioner
-from novacron.orchestration.machines.service import Machines
-from novacron.orchestration.machines.snapshots import Snapshots
 from novacron.orchestration.metrics import troubles
 from novacron.orchestration.metrics.usage import Usage
 from novacron.orchestration.migration.destination import MigrationDestination
@@ -34,6 +21,19 @@ from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.agent import Agent
+from novacron.orchestration.vms.archives import Archives
+from novacron.orchestration.vms.clones import Clones
+from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.images import Images
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.lifetimes import Learner
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.service import Machines
+from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.pools import Pools
@@ -142,7 +142,7 @@ class Parts:
         )
 
     def _changed(self, guest: Guest) -> None:
-        self.power.told(guest)
+        self.power.publish_state(guest)
 
     async def open(self) -> Sequence[str]:
         """Read what is on record; sentences that the operator must see.

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from novacron.vm.description import LONGEST_INTERVAL, NAME_PATTERN, Publish
+from novacron.vm.spec import LONGEST_INTERVAL, NAME_PATTERN, Publish
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]

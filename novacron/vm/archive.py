@@ -24,8 +24,8 @@ from pydantic import ValidationError
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import seed_image
-from novacron.vm.description import NAME_PATTERN, Image, Machine, Snapshot
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.spec import NAME_PATTERN, Image, Snapshot, Vm
 from novacron.vm.storage import images, volumes
 from novacron.vm.storage.formats import PACKED
 from novacron.vm.storage.incoming import Progress, Received
@@ -47,7 +47,7 @@ Send = Callable[[bytes], Awaitable[None]]
 
 async def export(
     pools: Pools,
-    machine: Machine,
+    machine: Vm,
     send: Send,
     *,
     boot: Mapping[str, Image],
@@ -93,7 +93,7 @@ async def export(
     return await stream.end()
 
 
-def _described(machine: Machine) -> bytes:
+def _described(machine: Vm) -> bytes:
     """Without what is this host's: where files lie, what its operator wanted last."""
     whole = machine.model_copy(
         update={
@@ -181,7 +181,7 @@ def _read(file: BinaryIO, size: int, digest: Any) -> bytes:
 
 
 class Unpacked(Record):
-    machine: Machine
+    machine: Vm
     """Under its new id, its disks in their places. Name, ports and addresses may be taken here."""
     images: tuple[Image, ...]
     """The images of kernel and initrd that are new on this host."""
@@ -226,7 +226,7 @@ async def unpack(
 
 
 class _Contents(Record):
-    machine: Machine
+    machine: Vm
     members: Mapping[str, tuple[int, int]]
     """Name to place in the archive and size."""
     sums: Mapping[str, str]
@@ -294,12 +294,12 @@ def _members(file: BinaryIO, whole: int, name: str) -> dict[str, tuple[int, int]
     return members
 
 
-def _read_description(data: bytes, name: str) -> Machine:
+def _read_description(data: bytes, name: str) -> Vm:
     try:
         document = json.loads(data)
         if document["format"] != FORMAT:
             raise _refused(name, "a newer release made it", "upgrade this node first")
-        machine = Machine.model_validate_json(json.dumps(document["machine"]))
+        machine = Vm.model_validate_json(json.dumps(document["machine"]))
         names = [disk.name for disk in machine.disks]
         if not all(re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9-]{0,30}", disk) for disk in names):
             raise ValueError("a disk has no proper name")
@@ -321,7 +321,7 @@ def _read_description(data: bytes, name: str) -> Machine:
     return machine
 
 
-def _words(machine: Machine) -> list[tuple[str, list[str]]]:
+def _words(machine: Vm) -> list[tuple[str, list[str]]]:
     """The fields of the description that become QEMU options, with their allowed forms."""
     ports = [port for nic in machine.nics for port in nic.publish]
     return [

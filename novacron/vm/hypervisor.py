@@ -1,5 +1,5 @@
 """Starts virtual machines (:meth:`Hypervisor.start` launches QEMU), and finds those that run.
-Its caller, ``Power`` in :mod:`novacron.orchestration.machines.power`, checks capacity and supervises."""
+Its caller, ``Power`` in :mod:`novacron.orchestration.vms.power`, checks capacity and supervises."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
 from novacron.unix_sockets import listener_pid
-from novacron.vm.description import Disk, Hardware, Image, Machine
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.qemu import allowances, command_line, error_log, processes
@@ -27,6 +26,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Installed, Qemu, firmware
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.processes import Process
+from novacron.vm.spec import Disk, Hardware, Image, Vm
 from novacron.vm.storage.pools import Pools
 
 START_DEADLINE = 30.0
@@ -107,7 +107,7 @@ class Hypervisor:
 
     async def start(
         self,
-        machine: Machine,
+        machine: Vm,
         images: Mapping[str, Image],
         *,
         incoming: bool = False,
@@ -178,13 +178,13 @@ class Hypervisor:
                 os.close(tap)
         return self._guest(machine, Process(child.id, child.pid, child.started))
 
-    async def note(self, machine: Machine) -> None:
+    async def note(self, machine: Vm) -> None:
         """Keep beside its sockets what QEMU has: the description may be edited while it runs."""
         path = self.directory(machine.id) / HARDWARE
         text = machine.hardware().model_dump_json()
         await trio.to_thread.run_sync(path.write_text, text)
 
-    async def hardware(self, machine: Machine) -> Hardware:
+    async def hardware(self, machine: Vm) -> Hardware:
         """The hardware of the running *machine*, with its current disks."""
         path = self.directory(machine.id) / HARDWARE
         try:
@@ -246,7 +246,7 @@ class Hypervisor:
             (child.pid, child.started) == (process.pid, process.started) for child in children
         )
 
-    def adopt(self, machine: Machine, process: Process) -> Guest:
+    def adopt(self, machine: Vm, process: Process) -> Guest:
         """A machine that an earlier run of the node has started."""
         return self._guest(machine, process)
 
@@ -264,7 +264,7 @@ class Hypervisor:
         """Why the QEMU of VM *id* ended, in its own words. Blocks on a small file."""
         return error_log.last_error(self.directory(id))
 
-    def _guest(self, machine: Machine, process: Process) -> Guest:
+    def _guest(self, machine: Vm, process: Process) -> Guest:
         return Guest(
             machine.id,
             machine.name,
@@ -279,7 +279,7 @@ class Hypervisor:
     def path(self, disk: Disk) -> Path:
         return self._pools.get(disk.pool).path / disk.file
 
-    def _files(self, machine: Machine, images: Mapping[str, Image]) -> dict[str, str]:
+    def _files(self, machine: Vm, images: Mapping[str, Image]) -> dict[str, str]:
         files = {disk.id: str(self.path(disk)) for disk in machine.disks}
         for word, id in (("kernel", machine.kernel), ("initrd", machine.initrd)):
             if id is not None:
@@ -290,16 +290,16 @@ class Hypervisor:
             files["variables"] = str(self.machine_directory(machine) / "uefi-variables.fd")
         return files
 
-    def machine_directory(self, machine: Machine) -> Path:
+    def machine_directory(self, machine: Vm) -> Path:
         return self._pools.get(machine.pool).path / "machines" / machine.id
 
-    def _readable(self, machine: Machine, images: Mapping[str, Image]) -> tuple[str, ...]:
+    def _readable(self, machine: Vm, images: Mapping[str, Image]) -> tuple[str, ...]:
         """Where images lie that it may stand on; other machines' disks are none of its business."""
         needed = {disk.pool for disk in machine.disks}
         needed |= {images[id].pool for id in (machine.kernel, machine.initrd) if id is not None}
         return tuple(sorted(str(self._pools.get(name).images) for name in needed))
 
-    def _writable(self, machine: Machine) -> set[str]:
+    def _writable(self, machine: Vm) -> set[str]:
         found = {str(self.path(disk).parent) for disk in machine.disks if disk.kind == "disk"}
         return found | {str(self.machine_directory(machine))}
 

@@ -15,7 +15,7 @@ from novacron.ml.engine import AGAIN, LOOK, Engine
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
 from novacron.ml.serving import GAUGES, IN_USE
 from novacron.ml.weights import pack
-from novacron.orchestration.machines.lifetimes import Life, classified
+from novacron.orchestration.vms.lifetimes import Life, classified
 from novacron.placement.lifetimes import Curves, Lives
 
 PETS = [(0, 1e7, False)] * 60

@@ -186,7 +186,7 @@ async def test_machines_that_are_lost_together_still_keep_away_from_each_other(h
         hosted, described = parts.swarm.failover._hosted, {}
         for name, other in (("web", "db"), ("db", "web")):
             machine = await create(parts, name, pool="team", on_node_loss="restart", start=False)
-            await parts.inventory.keep(machine.model_copy(update={"away_from": (other,)}))
+            await parts.inventory.save(machine.model_copy(update={"away_from": (other,)}))
             described[name] = hosted.description(machine.id)
             await hosted.drop(machine.id)
         ranks = await hosted.ranks(described, ())

@@ -26,8 +26,8 @@ from novacron.orchestration.scheduler.baseline import common_model
 from novacron.orchestration.scheduler.candidates import fleet, host_of, need_of
 from novacron.placement.processors import BASE, LEVELS, highest_model
 from novacron.security import Principal, Role
-from novacron.vm.description import Disk, Machine
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
+from novacron.vm.spec import Disk, Vm
 from tests.orchestration.hosts import MIB, Host, bring, create, ended, state, until
 from tests.orchestration.twins import Switchboard
 
@@ -155,7 +155,7 @@ async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
     a, b = pair
     await create(a, "job")
     old = await create(b, "db")
-    await b.inventory.keep(old.model_copy(update={"created_at": old.created_at - 90 * 86400}))
+    await b.inventory.save(old.model_copy(update={"created_at": old.created_at - 90 * 86400}))
     wanted = CreateVm(name="x", disk_bytes=MIB, memory_bytes=64 * MIB)
     assert (await a.swarm.scheduler.plan_new(wanted))["node"] == "a"
 
@@ -256,7 +256,7 @@ async def test_a_machine_stays_with_its_disks_unless_others_have_them_as_well(sh
     room = {"memory_limit_bytes": 2**34, "cpus": 8, "cpus_limit": 8, "pools": pools}
     a, b = (HostStatus(name, name, "0.2.0", **room) for name in "ab")
     disk = Disk(name="root", pool="team", file="root", size_bytes=2**30, slot=10)
-    machine = Machine(name="db", memory_bytes=2**30, disks=(disk,))
+    machine = Vm(name="db", memory_bytes=2**30, disks=(disk,))
     hosts = await fleet([host_of(a, ()), host_of(b, ())], 1.0)
     decision = hosts.decide(need_of(machine, b, runs=False))
     assert (decision.host.name, decision.decided_by) == (best, "order" if shared else "fetching")

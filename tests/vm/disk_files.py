@@ -10,7 +10,7 @@ from pathlib import Path
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
-from novacron.vm.description import Image
+from novacron.vm.spec import Image
 from novacron.vm.storage.images import accept
 from novacron.vm.storage.incoming import receive
 from novacron.vm.storage.pools import Pools

@@ -17,8 +17,8 @@ from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.archive import Unpacked, export, remove_unpacked, unpack
 from novacron.vm.cloud_init.seed import seed_image
-from novacron.vm.description import Disk, Image, Machine, Nic, Snapshot, new_id
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm, new_id
 from novacron.vm.storage import volumes
 from novacron.vm.storage.incoming import receive
 from novacron.vm.storage.pools import Pools
@@ -33,7 +33,7 @@ from tests.vm.disk_files import (
 )
 
 
-async def _machine(pools: Pools, tmp_path: Path) -> tuple[Machine, dict[str, Image]]:
+async def _machine(pools: Pools, tmp_path: Path) -> tuple[Vm, dict[str, Image]]:
     """One with all that an archive can hold, and a snapshot before its last change."""
     pool = pools.get("local")
     image = await imported(pools, qcow2_disk(tmp_path / "a.qcow2"))
@@ -47,7 +47,7 @@ async def _machine(pools: Pools, tmp_path: Path) -> tuple[Machine, dict[str, Ima
     await volumes.new_layer(pools, pool, root, layer)
     write(pool.place(layer), 4 * MIB, 65536, 2)
     disk = Disk(name="root", file=layer, size_bytes=16 * MIB, slot=10, image=image.id)
-    machine = Machine(
+    machine = Vm(
         id=id,
         name="web",
         memory_bytes=MIB,
@@ -69,7 +69,7 @@ def _shell(*command: str | Path, cwd: Path | None = None) -> None:
 
 
 async def _export(
-    pools: Pools, machine: Machine, boot: dict[str, Image], path: Path, **more: object
+    pools: Pools, machine: Vm, boot: dict[str, Image], path: Path, **more: object
 ) -> str:
     with open(path, "wb") as file:
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from novacron.vm.description import NAME_PATTERN
+from novacron.vm.spec import NAME_PATTERN
 
 if TYPE_CHECKING:
     from pydantic import BaseModel

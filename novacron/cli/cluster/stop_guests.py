@@ -11,7 +11,7 @@ from novacron.cli.stored import StoredNode, Subparsers, add_action
 from novacron.cli.task_progress import FAILED
 
 if TYPE_CHECKING:
-    from novacron.orchestration.machines.host_shutdown import Outcome
+    from novacron.orchestration.vms.host_shutdown import Outcome
 
 
 def register(actions: Subparsers) -> None:
@@ -33,7 +33,7 @@ def stop_guests(args: argparse.Namespace) -> int:
     import trio
 
     from novacron.lock import DataDirectoryBusyError, DataDirectoryLock, DataDirectoryUnusableError
-    from novacron.orchestration.machines.host_shutdown import shut_down_guests
+    from novacron.orchestration.vms.host_shutdown import shut_down_guests
 
     node = StoredNode(args, change=True)
     outcomes: list[Outcome] = []

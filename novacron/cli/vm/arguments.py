@@ -83,7 +83,7 @@ def ready(text: str) -> str:
 
 def interval(text: str) -> int:
     """Seconds of ``5m``, and 0 of ``off``; for argparse."""
-    from novacron.vm.description import LONGEST_INTERVAL
+    from novacron.vm.spec import LONGEST_INTERVAL
 
     if text.strip().lower() in ("off", "no", "none", "never", "0"):
         return 0
@@ -97,7 +97,7 @@ def interval(text: str) -> int:
 
 def name(text: str) -> str:
     """A name for something new; for argparse."""
-    from novacron.vm.description import NAME_PATTERN
+    from novacron.vm.spec import NAME_PATTERN
 
     if re.fullmatch(NAME_PATTERN, text):
         return text

@@ -21,13 +21,13 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import LAUNCHER_UNIT, Finding, failed, from_error, ok
 from novacron.orchestration.doctor.launcher import NEEDS_LAUNCHER, is_reachable
 from novacron.units import MIB
-from novacron.vm.description import Disk, Machine, Nic
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CONSOLE_LOG, FIRST_DISK_SLOT, MONITOR
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.qemu.processes import Process, is_running
 from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.spec import Disk, Nic, Vm
 from novacron.vm.storage import qemu_img, volumes
 from novacron.vm.storage.pools import LOCAL, Pools
 
@@ -121,7 +121,7 @@ class TrialVm:
         challenge = secrets.token_bytes(_CHALLENGE_BYTES)
         response = bytes((byte & 15) + ord("a") for byte in challenge)
         disk = await self._create_disk(challenge)
-        machine = Machine(
+        machine = Vm(
             id=self.id,
             name=NAME,
             memory_bytes=MEMORY_BYTES,

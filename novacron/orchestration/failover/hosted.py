@@ -15,14 +15,14 @@ from novacron.database.host_records import Change, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.machines.admission import check_ports
-from novacron.orchestration.machines.survival import obstacle
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.scheduler.candidates import fleet, host_of, host_of_neighbour, need_of
+from novacron.orchestration.vms.admission import check_ports
+from novacron.orchestration.vms.survival import obstacle
 from novacron.placement.hosts import disk
-from novacron.vm.description import Image, Machine, Stored, Taken
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Image, Stored, Taken, Vm
 
 log = logging.getLogger("novacron.failover")
 
@@ -44,7 +44,7 @@ class _Mark(Stored):
 class _Description(Stored):
     """The description from which another node can start a machine."""
 
-    machine: Machine
+    machine: Vm
     images: tuple[Image, ...] = ()
     holder: str = ""
     """Id of the node that has its replica. Others may have older ones."""
@@ -107,7 +107,7 @@ class HostedMachines:
         described = _Description(machine=machine, images=tuple(images), holder=holder)
         return described.model_dump_json().encode()
 
-    def obstacle(self, machine: Machine) -> str:
+    def obstacle(self, machine: Vm) -> str:
         return obstacle(machine, self._inventory.images, self._parts.pools.all())
 
     # --- Marks -------------------------------------------------------------------------------------
@@ -193,9 +193,9 @@ class HostedMachines:
                 replica_at=replica_at,
             )
         machine = machine.model_copy(update=update)
-        await self._parts.records.apply(*changes, self._inventory.putting(machine), _mark(id))
+        await self._parts.records.apply(*changes, self._inventory.to_record(machine), _mark(id))
         self._marked.add(id)
-        self._inventory.kept(machine)
+        self._inventory.cache(machine)
         if machine.taken is not None and lost:
             log.warning(
                 "a machine of a lost node is taken over from %s",
@@ -311,7 +311,7 @@ class HostedMachines:
             return str(exc)
         return 0
 
-    async def _check(self, machine: Machine, *, runs: bool) -> None:
+    async def _check(self, machine: Vm, *, runs: bool) -> None:
         """Raises NovaCronError: it cannot be here."""
         self._inventory.check_name(machine.name)
         await self._parts.provisioner.check(machine)
@@ -322,7 +322,7 @@ class HostedMachines:
             await check_ports(machine, self._power.running())
 
 
-def _pools(machine: Machine) -> Sequence[str]:
+def _pools(machine: Vm) -> Sequence[str]:
     return sorted({disk.pool for disk in machine.disks} | {machine.pool})
 
 

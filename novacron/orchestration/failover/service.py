@@ -15,12 +15,12 @@ from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.machines.survival import unfenced
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.tasks.queue import Task
-from novacron.vm.description import Machine
+from novacron.orchestration.vms.survival import unfenced
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron.cluster.state.component import State
@@ -119,7 +119,7 @@ class FailoverService:
             assert self._engine is not None
             await self._engine.settled(id)
 
-    async def _shared(self, machine: Machine) -> None:
+    async def _shared(self, machine: Vm) -> None:
         if machine.id in self._hosted.marked():
             with trio.move_on_after(PATIENCE):
                 await self._begun.wait()
@@ -141,7 +141,7 @@ class FailoverService:
                     assert self._engine is not None
                     await self._engine.let_go(id, task.subject)
 
-    def exposed(self, machine: Machine) -> str:
+    def exposed(self, machine: Vm) -> str:
         """Why no other node would start *machine* now, although it is to; else empty."""
         if machine.on_node_loss != "restart":
             return ""

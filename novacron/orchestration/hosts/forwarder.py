@@ -36,8 +36,8 @@ from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError, VmU
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from novacron.orchestration.machines.service import Machines
     from novacron.orchestration.tasks.queue import Tasks
+    from novacron.orchestration.vms.service import Machines
 
 CALL: Final = "operation.call"
 STREAM: Final = "operation.stream"

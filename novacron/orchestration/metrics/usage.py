@@ -14,8 +14,8 @@ import trio
 from novacron import observe
 from novacron.component import JsonObject
 from novacron.durable import write_atomically
-from novacron.orchestration.machines.power import Power
 from novacron.orchestration.metrics.history import HOST, History
+from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
 

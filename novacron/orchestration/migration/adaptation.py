@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from novacron.orchestration.migration.offer import KeptFile, Offer
-from novacron.vm.description import Disk, Hardware, Image, Machine, Snapshot
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.pools import LOCAL, Pool
 
@@ -76,7 +76,7 @@ class Adaptation:
                 found[disk.id] = self._offer.used_bytes.get(disk.id, 0) + below
         return found
 
-    def machine(self) -> Machine:
+    def machine(self) -> Vm:
         """The machine as it would be here."""
         machine = self._offer.machine
         return machine.model_copy(
@@ -88,7 +88,7 @@ class Adaptation:
             }
         )
 
-    def next_hardware(self, machine: Machine) -> Hardware:
+    def next_hardware(self, machine: Vm) -> Hardware:
         """The hardware that the arrived *machine* gets at its next start: edits that its QEMU has not
         taken up travel with it."""
         kept = {disk.id for disk in self._offer.next.disks}

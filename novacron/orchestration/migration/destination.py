@@ -14,25 +14,25 @@ from novacron.component import JsonObject
 from novacron.dwcp import guest_memory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NativeError, NovaCronError
-from novacron.orchestration.machines.admission import Admission
-from novacron.orchestration.machines.images import Images
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.provisioner import Provisioner
 from novacron.orchestration.migration import forecast
 from novacron.orchestration.migration.adaptation import Adaptation
 from novacron.orchestration.migration.files import FileReceiver
 from novacron.orchestration.migration.offer import Offer, read_offer
 from novacron.orchestration.migration.preflight import Preflight
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.tasks.queue import ENDED, Running, Task, Tasks
+from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import check_done
-from novacron.vm.description import Machine, Move
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.images import Images
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move, Vm
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import Pools
 
@@ -207,7 +207,7 @@ class MigrationDestination:
 
     # --- The arrival -------------------------------------------------------------------------------
 
-    async def _arrive(self, running: Running) -> None:
+    async def _arrive(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         arrival = self._arrivals.get(arguments["move"])
         if arrival is None:
@@ -228,11 +228,11 @@ class MigrationDestination:
                 drained=arrival.drained,
             )
             machine = machine.model_copy(update={"move": move, "wanted": "stopped"})
-            putting = self._inventory.putting(machine)
+            putting = self._inventory.to_record(machine)
             await running.undo_with(
                 "end_arrival", putting, id=machine.id, move=move.id, running=offer.running
             )
-            self._inventory.kept(machine)
+            self._inventory.cache(machine)
             running.progress("making its disks")
             anew = tuple(disk for disk in machine.disks if disk.id not in offer.above)
             await self._provisioner.make_files(
@@ -353,7 +353,7 @@ class MigrationDestination:
         if not waited.is_set():
             raise VmError(f"{arrival.offer.machine.name} did not arrive", why=why)
 
-    async def _take_over(self, arrival: _Arrival, machine: Machine, guest: Guest) -> None:
+    async def _take_over(self, arrival: _Arrival, machine: Vm, guest: Guest) -> None:
         """From the record on the machine is this node's, whatever happens."""
         await mirroring.close_exports(guest)
         if arrival.offer.running:
@@ -366,7 +366,7 @@ class MigrationDestination:
         if arrival.goes_on:
             # A node that dies behind the record lets the guest go on when it is back.
             await trio.to_thread.run_sync((guest.directory / live_layers.MARK).touch)
-        await self._inventory.keep(machine.model_copy(update=arrived))
+        await self._inventory.save(machine.model_copy(update=arrived))
         await self._go_on(guest, running=arrival.offer.running)
 
     async def _go_on(self, guest: Guest, *, running: bool) -> None:

@@ -20,10 +20,10 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.orchestration.scheduler.candidates import fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
-from novacron.orchestration.tasks.queue import Running, Task
+from novacron.orchestration.tasks.queue import Task, TaskContext
 from novacron.record import Record
-from novacron.vm.description import Machine
 from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
@@ -137,7 +137,7 @@ class Drains:
 
     # --- Leaving -----------------------------------------------------------------------------------
 
-    async def _drain(self, running: Running) -> None:
+    async def _drain(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         for_shutdown = arguments.get("for_shutdown", False)
         pending = self._machines(for_shutdown=for_shutdown)
@@ -179,7 +179,7 @@ class Drains:
             )
         await running.commit(result={"moved": moved})
 
-    async def _evacuate(self, machine: Machine, drain: Task) -> tuple[str, bool]:
+    async def _evacuate(self, machine: Vm, drain: Task) -> tuple[str, bool]:
         """Why *machine* stayed here, empty where it is gone; and whether another attempt might succeed."""
         node, why, may_change = await self._place(
             machine, await self._others(drain.arguments["to"])
@@ -188,7 +188,7 @@ class Drains:
             return why, may_change
         return await self._move(machine, node, drain.caller), True
 
-    async def _move(self, machine: Machine, node: Node, caller: str) -> str:
+    async def _move(self, machine: Vm, node: Node, caller: str) -> str:
         """Why *machine* stayed here; empty where it is gone."""
         try:
             task = await self._migration.migrate(
@@ -207,7 +207,7 @@ class Drains:
         error = done.error or {}
         return error.get("why") or error.get("what") or f"its move was {done.state}"
 
-    def _machines(self, *, for_shutdown: bool) -> list[Machine]:
+    def _machines(self, *, for_shutdown: bool) -> list[Vm]:
         """Those that run first: they are what others miss."""
         return sorted(
             (
@@ -220,7 +220,7 @@ class Drains:
             key=lambda one: (one.id not in self._power.guests, one.name.lower()),
         )
 
-    async def _place(self, machine: Machine, fleet: Fleet) -> _Placement:
+    async def _place(self, machine: Vm, fleet: Fleet) -> _Placement:
         """The best node that takes *machine*, which is there from now on, and what speaks against it; or why
         none does."""
         own = await self._own.status()
@@ -271,7 +271,7 @@ class Drains:
 
     # --- Coming back -------------------------------------------------------------------------------
 
-    async def _undrain(self, running: Running) -> None:
+    async def _undrain(self, running: TaskContext) -> None:
         """Each node sends back what it was given by this one's drain."""
         stayed = []
         for node in self._peers.all():

@@ -13,16 +13,16 @@ from pathlib import Path
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.machines.images import Images
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.adaptation import Adaptation
 from novacron.orchestration.migration.offer import KeptFile, Offer
 from novacron.orchestration.peers import Peers, answered, raised
-from novacron.orchestration.tasks.queue import Running, Tasks
+from novacron.orchestration.tasks.queue import TaskContext, Tasks
 from novacron.orchestration.tasks.record import check_done
+from novacron.orchestration.vms.images import Images
 from novacron.units import MIB
-from novacron.vm.description import Image, Machine
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.incoming import receive
@@ -36,7 +36,7 @@ LONGEST_HEAD = 4096
 
 
 async def read_kept(
-    pools: Pools, machine: Machine, images: Iterable[Image]
+    pools: Pools, machine: Vm, images: Iterable[Image]
 ) -> tuple[list[KeptFile], dict[str, str]]:
     """The files that the snapshots of *machine* need, lower layers first, and the backing layer of each
     disk."""
@@ -95,7 +95,12 @@ async def send_image(peers: Peers, node: str, move: str, pools: Pools, image: Im
 
 
 async def send_kept(
-    peers: Peers, node: str, move: str, pools: Pools, files: Iterable[KeptFile], running: Running
+    peers: Peers,
+    node: str,
+    move: str,
+    pools: Pools,
+    files: Iterable[KeptFile],
+    running: TaskContext,
 ) -> None:
     files = list(files)
     total = sum(file.size_bytes for file in files)
@@ -233,7 +238,7 @@ class FileReceiver:
             image = adaptation.image(found.image)
             await volumes.restack(self._pools, pool, path, found.below, image)
 
-    async def place(self, machine: Machine, shared: Collection[str]) -> None:
+    async def place(self, machine: Vm, shared: Collection[str]) -> None:
         """Give everything its place, and *machine*, as it is to be here, empty disks upon it. *shared*:
         pools where its files are already."""
         adaptation = self._fit()

@@ -7,9 +7,9 @@ import logging
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.machines.inventory import Inventory
 from novacron.orchestration.peers import Peers
-from novacron.vm.description import Image
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.spec import Image
 from novacron.vm.storage import image_index
 from novacron.vm.storage.pools import Pool, Pools
 

@@ -8,9 +8,9 @@ from types import MappingProxyType
 
 from novacron.component import JsonObject
 from novacron.record import Record
-from novacron.vm.description import Hardware, Image, Machine
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.features import GuestCpu, check_cpu, check_features, cpu_from_wire
+from novacron.vm.spec import Hardware, Image, Vm
 from novacron.vm.storage.volumes import directory_of
 
 
@@ -31,7 +31,7 @@ class Offer(Record):
     """The source's description of a machine, sent before it moves."""
 
     move: str
-    machine: Machine
+    machine: Vm
     """As it runs."""
     next: Hardware
     """The hardware that it gets at its next start."""
@@ -83,7 +83,7 @@ class Offer(Record):
 def read_offer(body: JsonObject) -> Offer:
     """Raises VmError: another release made it, and it means nothing here."""
     try:
-        machine = Machine.model_validate(body["machine"])
+        machine = Vm.model_validate(body["machine"])
         files = [_read_file(file) for file in body.get("files", ())]
         _check_places(machine, files)
         return Offer(
@@ -118,7 +118,7 @@ def _read_file(file: JsonObject) -> KeptFile:
     )
 
 
-def _check_places(machine: Machine, files: Sequence[KeptFile]) -> None:
+def _check_places(machine: Vm, files: Sequence[KeptFile]) -> None:
     """Raises ValueError: a file would lie outside of the directory that the machine has in its pool."""
     names = {file.file for file in files} | {file.below for file in files if file.below}
     for one in machine.snapshots:

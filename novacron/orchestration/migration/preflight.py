@@ -10,22 +10,22 @@ import trio
 from novacron.address import join_address
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.machines.admission import Admission, check_ports
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.provisioner import Provisioner
 from novacron.orchestration.migration.adaptation import Adaptation
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import told
+from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.record import Record
 from novacron.text import readable
-from novacron.vm.description import Machine
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import bootable_machine_type, check_machine_type
+from novacron.vm.spec import Vm
 from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import directory_of
@@ -68,7 +68,7 @@ class Preflight:
     async def look(self, offer: Offer, adaptation: Adaptation) -> list[Check]:
         """Every part, whatever is wrong with the others."""
         machine = adaptation.machine()
-        parts: dict[str, Callable[[Offer, Adaptation, Machine], Awaitable[str]]] = {
+        parts: dict[str, Callable[[Offer, Adaptation, Vm], Awaitable[str]]] = {
             "node": self._node,
             "processor": self._processor,
             "memory": self._memory,
@@ -83,7 +83,7 @@ class Preflight:
                 found.append(Check(part, "", exc))
         return found
 
-    async def _node(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+    async def _node(self, offer: Offer, adaptation: Adaptation, machine: Vm) -> str:
         self._admission.check_cordon(machine.name)
         if machine.id in self._inventory.machines:
             raise VmConflictError(f"{machine.name} is on this node already")
@@ -91,7 +91,7 @@ class Preflight:
         await self._provisioner.check(machine)
         return "it takes machines, and has none of this name"
 
-    async def _processor(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+    async def _processor(self, offer: Offer, adaptation: Adaptation, machine: Vm) -> str:
         model = machine.cpu_model or CPU_MODEL
         if not offer.runs_there:
             return f"{model}, and it is not to run there now"
@@ -131,7 +131,7 @@ class Preflight:
                 text += "; vendors not compared: the source node is of an earlier release"
         return text
 
-    async def _memory(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+    async def _memory(self, offer: Offer, adaptation: Adaptation, machine: Vm) -> str:
         self._admission.check_size(machine)
         wanted = readable(machine.memory_bytes)
         if not offer.runs_there:
@@ -152,7 +152,7 @@ class Preflight:
         cpus = view["cpus_limit"] - view["cpus_committed"]
         return f"{wanted} of {readable(free)}, {machine.cpus} of {cpus} processors"
 
-    async def _disks(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+    async def _disks(self, offer: Offer, adaptation: Adaptation, machine: Vm) -> str:
         await self._check_no_files_here(adaptation, machine)
         kept = [(adaptation.pool(file.pool), file.size_bytes) for file in adaptation.files()]
         sizes = adaptation.disk_bytes()
@@ -169,7 +169,7 @@ class Preflight:
             found.append(f"{readable(size)} of {readable(free)} in the pool {name}")
         return ", ".join(found)
 
-    async def _check_no_files_here(self, adaptation: Adaptation, machine: Machine) -> None:
+    async def _check_no_files_here(self, adaptation: Adaptation, machine: Vm) -> None:
         """Files of the VM in a pool that it is to be copied into are most likely the source's own, seen
         through a shared mount. The copy would overwrite them, and its rollback would delete them."""
         if machine.id in self._inventory.machines:
@@ -186,7 +186,7 @@ class Preflight:
                     key="vm.shared_pools",
                 )
 
-    async def _network(self, offer: Offer, adaptation: Adaptation, machine: Machine) -> str:
+    async def _network(self, offer: Offer, adaptation: Adaptation, machine: Vm) -> str:
         ports = [port for nic in machine.nics for port in nic.publish]
         named = ", ".join(join_address(port.host_address, port.host_port) for port in ports)
         if not ports:

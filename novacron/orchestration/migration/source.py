@@ -19,10 +19,6 @@ from novacron.dwcp.pba.flows import MoveFlow
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.hardware import memory as ask_memory
 from novacron.errors import NovaCronError
-from novacron.orchestration.machines.admission import Admission
-from novacron.orchestration.machines.inventory import Inventory, images_of
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.provisioner import Provisioner
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.dry_run import foresee, load_of
 from novacron.orchestration.migration.files import check_files, read_kept, send_image, send_kept
@@ -31,8 +27,11 @@ from novacron.orchestration.migration.offer import KeptFile, Offer
 from novacron.orchestration.peers import Node, Peers, short_window
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.tasks.progress import RoundsPace
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
-from novacron.vm.description import Machine, Move, new_id
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.inventory import Inventory, images_of
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
@@ -42,6 +41,7 @@ from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move, Vm, new_id
 from novacron.vm.storage import image_index
 from novacron.vm.storage.images import image_file, index_file
 from novacron.vm.storage.layers import backing_name
@@ -144,13 +144,13 @@ class MigrationSource:
         answer = await self._peers.ask(node.id, "vm.offer", offer.to_wire() | more)
         return answer, check_files(offer, answer, node.name)
 
-    async def _offered(self, wanted: MigrateVm) -> tuple[Machine, Node, Offer]:
+    async def _offered(self, wanted: MigrateVm) -> tuple[Vm, Node, Offer]:
         machine = self._inventory.machine(wanted.vm)
         node = await self._peers.find(wanted.to)
         guest = None if wanted.offline else self._power.guests.get(machine.id)
         return machine, node, await self._offer(machine, guest, new_id())
 
-    async def _offer(self, machine: Machine, guest: Guest | None, move: str) -> Offer:
+    async def _offer(self, machine: Vm, guest: Guest | None, move: str) -> Offer:
         facts = await self._hypervisor.facts()
         accelerator = facts.accelerator.name
         needed = images_of(machine)
@@ -179,7 +179,7 @@ class MigrationSource:
             above=above,
         )
 
-    def _used(self, machine: Machine) -> dict[str, int]:
+    def _used(self, machine: Vm) -> dict[str, int]:
         """Blocks on small reads."""
         return {
             disk.id: self._hypervisor.path(disk).stat().st_blocks * 512
@@ -187,7 +187,7 @@ class MigrationSource:
             if disk.kind == "disk"
         }
 
-    def _stands_on(self, machine: Machine) -> dict[str, str]:
+    def _stands_on(self, machine: Vm) -> dict[str, str]:
         """Disks with a single layer on their image. Blocks on small reads."""
         found = {}
         for disk in machine.disks:
@@ -221,7 +221,7 @@ class MigrationSource:
             )
         return {"under_way": body["move"] in self._moves}
 
-    async def _migrate(self, running: Running) -> None:
+    async def _migrate(self, running: TaskContext) -> None:
         move = new_id()
         self._moves[move] = None
         try:
@@ -276,7 +276,7 @@ class MigrationSource:
             )
 
     async def _move(
-        self, running: Running, id: str, node: Node, watching: trio.CancelScope, flow: MoveFlow
+        self, running: TaskContext, id: str, node: Node, watching: trio.CancelScope, flow: MoveFlow
     ) -> JsonObject:
         arguments = running.task.arguments
         machine = self._inventory.machine(arguments["id"])
@@ -345,7 +345,7 @@ class MigrationSource:
             # Where it may have the machine, only its answer counts.
             watching.cancel()
             # On record before the other node may run it: not even this node's next run will.
-            await self._inventory.keep(machine.model_copy(update={"move": move}))
+            await self._inventory.save(machine.model_copy(update={"move": move}))
             asked_at = trio.current_time()
             answer = await self._peers.ask(node.id, "vm.take", asked | {"goes_on": held})
             if not stopped:
@@ -363,7 +363,7 @@ class MigrationSource:
     @contextlib.asynccontextmanager
     async def _sending_memory(
         self,
-        running: Running,
+        running: TaskContext,
         guest: Guest,
         node: Node,
         move: Move,
@@ -413,7 +413,7 @@ class MigrationSource:
 
     async def _mirrors(
         self,
-        machine: Machine,
+        machine: Vm,
         guest: Guest,
         changes_only: Sequence[str],
         shared: Sequence[str],
@@ -446,7 +446,7 @@ class MigrationSource:
                 await self._peers.ask(move["node"], "vm.withdraw", {"move": move["id"], "id": id})
         await self._go_on(machine, stopped=stopped)
 
-    async def _go_on(self, machine: Machine, *, stopped: bool) -> None:
+    async def _go_on(self, machine: Vm, *, stopped: bool) -> None:
         if stopped:
             # It was started for its disks alone.
             await self._power.stop(machine, force=True, within=0)
@@ -465,7 +465,7 @@ class MigrationSource:
             await mirroring.abandon(guest)
             await migration.forget(guest)
 
-    async def _settle(self, running: Running) -> None:
+    async def _settle(self, running: TaskContext) -> None:
         """Ask the other node until it says whether it has the machine. Whoever cancels this says that it
         never will: the machine goes on here."""
         machine = self._inventory.machine(running.task.arguments["id"])
@@ -489,7 +489,7 @@ class MigrationSource:
         await self._have_back(running, machine)
         await running.commit(result={"id": machine.id, "name": machine.name, "node": ""})
 
-    async def _ask_whether_taken(self, running: Running, machine: Machine, move: Move) -> bool:
+    async def _ask_whether_taken(self, running: TaskContext, machine: Vm, move: Move) -> bool:
         since = time.strftime("%H:%M:%S")
         asked = {"move": move.id, "id": machine.id}
         while True:
@@ -498,8 +498,8 @@ class MigrationSource:
                 return bool((await self._peers.ask(move.node, "vm.withdraw", asked))["taken"])
             await trio.sleep(ASK_AGAIN)
 
-    async def _have_back(self, running: Running, machine: Machine) -> None:
-        machine = await self._inventory.keep(machine.model_copy(update={"move": None}))
+    async def _have_back(self, running: TaskContext, machine: Vm) -> None:
+        machine = await self._inventory.save(machine.model_copy(update={"move": None}))
         # Its QEMU may be gone by now, as after a restart of this host.
         stopped = running.task.arguments["stopped"] or machine.id not in self._power.guests
         await self._go_on(machine, stopped=stopped)

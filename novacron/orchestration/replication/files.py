@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from novacron.durable import fsync_directory, make_directory
-from novacron.vm.description import Disk, Machine
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import qemu_img, volumes
 from novacron.vm.storage.layers import backing_name, needed
 from novacron.vm.storage.pools import Pool, Pools
@@ -83,7 +83,7 @@ async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
     await trio.to_thread.run_sync(run)
 
 
-async def set_aside(pools: Pools, machine: Machine) -> list[Path]:
+async def set_aside(pools: Pools, machine: Vm) -> list[Path]:
     """Move the files of a machine that went on from its replica to where nothing starts from them. They alone
     have its snapshots, and what it wrote after the last round."""
     home, found = volumes.directory_of(machine.id), []

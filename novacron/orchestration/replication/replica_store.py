@@ -25,9 +25,9 @@ from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import blocks, files
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
-from novacron.vm.description import NAME_PATTERN, Disk, Image, Machine, Stored
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.live.point_in_time import written
+from novacron.vm.spec import NAME_PATTERN, Disk, Image, Stored, Vm
 from novacron.vm.storage import nbd, volumes
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, publish
@@ -46,7 +46,7 @@ class Round(Stored):
     at: float
     """Seconds since the epoch, by the clock of the machine's node."""
     node_name: str
-    machine: Machine
+    machine: Vm
     images: tuple[Image, ...] = ()
     """Kernel, initrd and medium. Disks come with all that they show of theirs."""
     variables: str = ""
@@ -256,7 +256,7 @@ class ReplicaStore:
     # --- Going on from one -------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
-    async def held(self, machine: Machine) -> AsyncIterator[tuple[Machine, Round]]:
+    async def held(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
         """*machine* as it would be here with the disks of its replica, which no round changes meanwhile.
 
         Raises VmError: there is none.
@@ -278,7 +278,7 @@ class ReplicaStore:
             yield machine, round
 
     @contextlib.asynccontextmanager
-    async def promoted(self, machine: Machine) -> AsyncIterator[tuple[Machine, Round]]:
+    async def promoted(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
         """The same with the replica's files as its own, for the block to put it on record."""
         async with self.held(machine) as (machine, round):
             await self.make_small_files(machine, round)
@@ -294,7 +294,7 @@ class ReplicaStore:
         with contextlib.suppress(NovaCronError):
             await self.remove(machine.id)
 
-    async def make_small_files(self, machine: Machine, round: Round) -> None:
+    async def make_small_files(self, machine: Vm, round: Round) -> None:
         """Its directory, its seed, and the variables of its firmware."""
         seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
         await self._parts.provisioner.make_files(machine.model_copy(update={"disks": seeds}))
@@ -303,7 +303,7 @@ class ReplicaStore:
             content = zlib.decompress(b64decode(round.variables))
             await trio.to_thread.run_sync(partial(write_durably, path, content, mode=0o660))
 
-    def _fitted(self, machine: Machine, round: Round) -> Machine:
+    def _fitted(self, machine: Vm, round: Round) -> Vm:
         then = round.machine
         images = {one.id: self._parts.inventory.image(one.sha256) for one in round.images}
         disks = []

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from novacron.component import JsonObject
-from novacron.orchestration.machines.clones import copy_of
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.references import find
 from novacron.orchestration.replication import files
 from novacron.orchestration.replication.replica_store import ReplicaStore, Round
 from novacron.orchestration.requests import CloneReplica
-from novacron.orchestration.tasks.queue import Running, Task
-from novacron.vm.description import Machine
+from novacron.orchestration.tasks.queue import Task, TaskContext
+from novacron.orchestration.vms.clones import copy_of
 from novacron.vm.live.point_in_time import written
+from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
 
 
@@ -22,7 +22,7 @@ class Replicas:
         parts.tasks.handle("replica.clone", self._clone)
         parts.tasks.undo(
             "remove_files",
-            lambda machine: parts.provisioner.remove_files(Machine.model_validate(machine)),
+            lambda machine: parts.provisioner.remove_files(Vm.model_validate(machine)),
             safe_later=True,
         )
 
@@ -57,7 +57,7 @@ class Replicas:
             "replica.clone", wanted.name, arguments, caller=caller
         )
 
-    async def _clone(self, running: Running) -> None:
+    async def _clone(self, running: TaskContext) -> None:
         inventory, pools = self._parts.inventory, self._parts.pools
         original = self._find(running.task.arguments["id"]).machine
         async with self._replica_store.held(original) as (original, round):
@@ -71,8 +71,8 @@ class Replicas:
                 await volumes.flatten(pools, pool, file, pool, copy.file)
         inventory.check_name(clone.name)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
-        await running.commit(inventory.putting(clone), result=result)
-        inventory.kept(clone)
+        await running.commit(inventory.to_record(clone), result=result)
+        inventory.cache(clone)
 
     def _find(self, reference: str) -> Round:
         known = {one.machine.id: one for one in self._replica_store.rounds()}

@@ -17,10 +17,10 @@ from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.blocks import Sender
 from novacron.orchestration.replication.replica_store import BEGIN, FIND, Round
-from novacron.vm.description import Machine
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.live import point_in_time
 from novacron.vm.live.point_in_time import View, fingerprint, written
+from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
 
 SOON: Final = 5.0
@@ -28,7 +28,7 @@ SOON: Final = 5.0
 
 
 async def send_round(
-    parts: Parts, peers: Peers, own: Node, holder: str, machine: Machine
+    parts: Parts, peers: Peers, own: Node, holder: str, machine: Vm
 ) -> tuple[float, int]:
     """Bring the replica on the node *holder* up to date. Returns as of when, and the bytes that it took.
     :func:`novacron.vm.live.point_in_time.release` has to follow.
@@ -74,7 +74,7 @@ async def send_round(
     return round.at, sender.sent_bytes
 
 
-async def _describe(parts: Parts, own: Node, machine: Machine, moment: str) -> Round:
+async def _describe(parts: Parts, own: Node, machine: Vm, moment: str) -> Round:
     needed = {machine.kernel, machine.initrd}
     needed |= {disk.image for disk in machine.disks if disk.kind == "cdrom"}
     variables = b""

@@ -15,7 +15,6 @@ from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.machines.survival import check_replicable
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import files
@@ -24,10 +23,11 @@ from novacron.orchestration.replication.replica_store import DROP, FIND, Replica
 from novacron.orchestration.replication.rounds import SOON, send_round
 from novacron.orchestration.scheduler.candidates import fleet, host_of_neighbour, need_of
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher
-from novacron.vm.description import Machine, Stored
+from novacron.orchestration.vms.survival import check_replicable
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_DEADLINE
 from novacron.vm.live import point_in_time
+from novacron.vm.spec import Stored, Vm
 
 log = logging.getLogger("novacron.replication")
 
@@ -129,7 +129,7 @@ class Replication:
         """Id of the node that the machine could go on at; empty: there is none."""
         return self._record(id).holder
 
-    def view(self, machine: Machine) -> JsonObject | None:
+    def view(self, machine: Vm) -> JsonObject | None:
         if not machine.replicate_seconds:
             return None
         record, rounds = self._record(machine.id), self._rounds.get(machine.id)
@@ -152,7 +152,7 @@ class Replication:
                 with trio.move_on_after(START_DEADLINE), contextlib.suppress(*FAILURES):
                     await self._release(id, rounds)
 
-    async def superseded(self, machine: Machine) -> None:
+    async def superseded(self, machine: Vm) -> None:
         """Another node goes on with *machine* from its replica. Its QEMU here was killed."""
         rounds = self._rounds.get(machine.id, _Rounds())
         rounds.scope.cancel()
@@ -172,11 +172,11 @@ class Replication:
 
     # --- Rounds ------------------------------------------------------------------------------------
 
-    def _wanted(self, id: str) -> Machine | None:
+    def _wanted(self, id: str) -> Vm | None:
         machine = self._machines.get(id)
         return machine if machine is not None and machine.replicate_seconds else None
 
-    def _due(self, id: str, rounds: _Rounds) -> Machine | None:
+    def _due(self, id: str, rounds: _Rounds) -> Vm | None:
         machine = self._wanted(id)
         if machine is None or trio.current_time() < rounds.began + machine.replicate_seconds:
             return None
@@ -232,7 +232,7 @@ class Replication:
         if id in self._machines:
             self._parts.events.publish("vm", id, machine.name, replica=self.view(machine))
 
-    async def _round(self, machine: Machine, node: Node) -> None:
+    async def _round(self, machine: Vm, node: Node) -> None:
         record = self._record(machine.id)
         record = record.model_copy(update={"nodes": record.nodes | {node.id}})
         await self._keep(record)
@@ -248,7 +248,7 @@ class Replication:
             await point_in_time.release(self._parts.pools, machine, guest)
             rounds.released = True
 
-    async def _choose(self, machine: Machine, rounds: _Rounds) -> Node:
+    async def _choose(self, machine: Vm, rounds: _Rounds) -> Node:
         """The node that has the replica, or the best one for it. Raises VmUnavailableError: there is none."""
         nodes = {node.id: node for node in self._peers.all()}
         holder = nodes.get(self.holder(machine.id))

@@ -16,7 +16,7 @@ from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
-from novacron.vm.description import Machine
+from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision, Fleet
@@ -83,7 +83,7 @@ def host_of_neighbour(one: Neighbour, *, takes_calls: bool = True) -> Host:
     return host_of(status, one.machines, barred)
 
 
-def need_of(machine: Machine, own: HostStatus, *, runs: bool) -> Need:
+def need_of(machine: Vm, own: HostStatus, *, runs: bool) -> Need:
     """One of this host. If it does not run it takes no processors and no memory."""
     shared = {pool.name for pool in own.pools if pool.shared}
     data: Counter[str] = Counter()

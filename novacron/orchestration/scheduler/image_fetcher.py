@@ -14,16 +14,16 @@ from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.status import HeldImage
-from novacron.orchestration.machines.images import Images
-from novacron.orchestration.machines.inventory import Inventory
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.tasks.record import check_done
+from novacron.orchestration.vms.images import Images
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.description import Image
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
+from novacron.vm.spec import Image
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 

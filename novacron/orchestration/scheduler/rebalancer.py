@@ -23,7 +23,7 @@ from novacron.orchestration.scheduler.candidates import (
     host_of_neighbour,
     need_of_listed,
 )
-from novacron.orchestration.tasks.queue import ENDED, Running, Task
+from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext
 from novacron.placement.balance import Placed, Step, apply, best_step
 from novacron.record import Record
 from novacron.security import Principal, Role
@@ -144,7 +144,7 @@ class Rebalancer:
         }
         return await self._tasks.submit("cluster.rebalance", "", arguments, caller=caller)
 
-    async def _run(self, running: Running) -> None:
+    async def _run(self, running: TaskContext) -> None:
         """Look anew before each move: machines come, go and grow meanwhile."""
         arguments = running.task.arguments
         wanted = Rebalance.model_validate(arguments["wanted"])
@@ -228,7 +228,7 @@ class Rebalancer:
 
     # --- Moving ----------------------------------------------------------------------------------
 
-    async def _move(self, move: _Move, running: Running, principal: Principal) -> str:
+    async def _move(self, move: _Move, running: TaskContext, principal: Principal) -> str:
         """Why the machine stayed; empty where it has moved."""
         wanted = MigrateVm(vm=move.vm, to=move.target.id)
         here = move.source.id == self._neighbours.own.id

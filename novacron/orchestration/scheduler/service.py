@@ -16,8 +16,6 @@ from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
-from novacron.orchestration.machines.lifetimes import Life
-from novacron.orchestration.machines.service import Machines
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import LONGEST_CPU_MODEL, CreateVm, EditVm, OfVm
@@ -30,8 +28,10 @@ from novacron.orchestration.scheduler.candidates import (
     shown,
 )
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
-from novacron.orchestration.tasks.queue import Running, Task
+from novacron.orchestration.tasks.queue import Task, TaskContext
 from novacron.orchestration.tasks.record import check_done
+from novacron.orchestration.vms.lifetimes import Life
+from novacron.orchestration.vms.service import Machines
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
 from novacron.vm.errors import (
@@ -268,7 +268,7 @@ class Scheduler:
         qemu = (await self._hypervisor.facts()).qemu
         return common_type(qemu, (one.host for one in self._neighbours.known()))
 
-    async def _fetch(self, running: Running) -> None:
+    async def _fetch(self, running: TaskContext) -> None:
         """Get the images, then make the machine."""
         arguments = running.task.arguments
         for node, image in arguments["sources"]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
@@ -22,11 +22,11 @@ from novacron.errors import DatabaseError, NovaCronError
 from novacron.orchestration.events import Events
 from novacron.orchestration.references import find
 from novacron.orchestration.tasks.progress import Pace, Progress, Speed
-from novacron.orchestration.tasks.record import Task, Undo
+from novacron.orchestration.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.orchestration.tasks.trace import TaskTrace
 from novacron.vm.errors import VmConflictError
 
-__all__ = ["ENDED", "Running", "Task", "Tasks"]
+__all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
 
 log = logging.getLogger("novacron.tasks")
 
@@ -37,7 +37,7 @@ RETRY_DELAY = 2.0
 """Seconds before the second attempt; doubled each time."""
 
 
-class Running:
+class TaskContext:
     """One attempt, as its handler sees it."""
 
     def __init__(self, tasks: Tasks, entry: _Entry) -> None:
@@ -73,12 +73,20 @@ class Running:
         undo = (*self.task.undo, Undo(kind=kind, arguments=arguments))
         await self._tasks._keep(self._entry, self.task.model_copy(update={"undo": undo}), changes)
 
+    async def record_undo(self, step: UndoStep, *changes: Change) -> None:
+        """Store how to roll back an effect before it is made, in one transaction with *changes*."""
+        stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))
+        task = self.task.model_copy(update={"undo": (*self.task.undo, stored)})
+        await self._tasks._keep(self._entry, task, changes)
+
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
         """Make *changes* to the host's records and end the task, in one. What it noted to undo stays."""
         await self._tasks._finish(self._entry, "done", changes, result=result or {})
 
 
-Handler = Callable[[Running], Awaitable[None]]
+Arguments = TypeVar("Arguments", bound=TaskArguments)
+Step = TypeVar("Step", bound=UndoStep)
+Handler = Callable[[TaskContext], Awaitable[None]]
 UndoHandler = Callable[..., Awaitable[None]]
 
 
@@ -125,13 +133,93 @@ class Tasks:
         self._safe_later: set[str] = set()
         self._held: set[str] = set()
         self._idle: set[str] = set()
+        self._despite_rollback: set[str] = set()
         self._running = 0
         self._nursery: trio.Nursery | None = None
         self.before: Callable[[Task], Awaitable[None]] = _at_once
         """Waited for before each attempt, which fails where it does."""
 
+    def register(
+        self,
+        kind: type[Arguments],
+        handler: Callable[[TaskContext, Arguments], Awaitable[None]],
+        *,
+        idle: bool = False,
+        despite_rollback: bool = False,
+    ) -> None:
+        """Run tasks of *kind* with *handler*, which ends with :meth:`TaskContext.commit`.
+
+        Args:
+          idle: It only waits for other tasks, and counts against no limit.
+          despite_rollback: It runs even if an earlier task's rollback fails again, as a stop must.
+        """
+
+        async def run(context: TaskContext) -> None:
+            await handler(context, kind.model_validate(context.task.arguments))
+
+        self.handle(kind.KIND, run, idle=idle)
+        if despite_rollback:
+            self._despite_rollback.add(kind.KIND)
+
+    def register_undo(
+        self,
+        kind: type[Step],
+        handler: Callable[[Step], Awaitable[None]],
+        *,
+        safe_later: bool = False,
+    ) -> None:
+        """Roll back steps of *kind* with *handler*. It may be called twice, without the effect having been
+        made, and long after its task: it checks that the VM is still as the task left it.
+
+        *safe_later*: that check also works for a step that release ca96932b stored, which reused file
+        names. Other steps of that release's ended tasks are dropped.
+        """
+
+        async def run(**arguments: Any) -> None:
+            await handler(kind.model_validate(arguments))
+
+        self.undo(kind.KIND, run, safe_later=safe_later)
+
+    async def enqueue(
+        self,
+        arguments: TaskArguments,
+        subject: str,
+        *,
+        caller: str = "",
+        holds: Sequence[str] = (),
+        attempts: int = 1,
+        resumes: bool = False,
+        overtakes: bool = False,
+        deadline_seconds: float | None = None,
+    ) -> Task:
+        """Store a new task, and start it once no earlier one holds what it needs. See :class:`Task`.
+
+        Raises DatabaseError: it cannot be stored, and will not run.
+        """
+        return await self.submit(
+            arguments.KIND,
+            subject,
+            arguments.model_dump(mode="json"),
+            caller=caller,
+            holds=holds,
+            attempts=attempts,
+            resumes=resumes,
+            overtakes=overtakes,
+            deadline=deadline_seconds,
+        )
+
+    def active(self, id: str) -> Sequence[Task]:
+        """The waiting and running tasks that hold the VM or image *id*, oldest first."""
+        tasks = (entry.task for entry in self._entries.values())
+        return [task for task in tasks if task.state not in ENDED and id in task.holds]
+
+    def pending_rollback(self, id: str) -> Task | None:
+        """The ended task that held the VM or image *id* and is not rolled back yet."""
+        tasks = (entry.task for entry in self._entries.values())
+        return next((task for task in tasks if task.rollback_error and id in task.holds), None)
+
     def handle(self, kind: str, handler: Handler, *, idle: bool = False) -> None:
-        """Tasks of *kind* are run by *handler*, which ends with :meth:`Running.commit`. *idle*: it only
+        """Tasks of *kind* are run by *handler*, which ends with :meth:`TaskContext.commit`. *idle*: it only
         waits for other tasks, and takes none of their turns."""
         self._handlers[kind] = handler
         if idle:
@@ -191,6 +279,7 @@ class Tasks:
         holds: Sequence[str] = (),
         attempts: int = 1,
         resumes: bool = False,
+        overtakes: bool = False,
         deadline: float | None = None,
     ) -> Task:
         """Keep a new task, and start it as soon as nothing holds what it needs.
@@ -206,6 +295,7 @@ class Tasks:
             caller=caller,
             most_attempts=attempts,
             resumes=resumes,
+            overtakes=overtakes,
             deadline=deadline,
         )
         entry = _Entry(task)
@@ -293,6 +383,10 @@ class Tasks:
             task = entry.task
             if task.state != "waiting" or entry.scope is not None:
                 continue
+            if task.overtakes:
+                entry.scope = trio.CancelScope()
+                spans.within(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
+                continue
             idle = task.kind in self._idle
             if self._running >= self._settings.parallel_tasks and not idle:
                 continue
@@ -311,8 +405,9 @@ class Tasks:
             # The records cannot be written: the next run of the node takes it back.
             log.error("task %s cannot be kept: %s", entry.task.id, exc)
         finally:
-            self._running -= entry.task.kind not in self._idle
-            self._held.difference_update(entry.task.holds)
+            if not entry.task.overtakes:
+                self._running -= entry.task.kind not in self._idle
+                self._held.difference_update(entry.task.holds)
             entry.scope = None
         # Not where the node stops: each would be cancelled at once, and start the next.
         self._start_waiting()
@@ -340,7 +435,7 @@ class Tasks:
                         f"cannot run {task.kind}", why="this release has no such task"
                     )
                 await self.before(entry.task)
-                await handler(Running(self, entry))
+                await handler(TaskContext(self, entry))
                 return
             except Exception as exc:
                 cause = _cause(exc)

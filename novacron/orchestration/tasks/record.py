@@ -3,18 +3,31 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import Any, ClassVar
 
 from pydantic import Field
 
 from novacron.component import JsonObject
 from novacron.orchestration.tasks.progress import Progress
-from novacron.vm.description import Stored, new_id
 from novacron.vm.errors import VmError
+from novacron.vm.spec import Stored, new_id
+
+
+class TaskArguments(Stored):
+    """The arguments of one kind of task. Stored tasks outlive upgrades: fields keep their names, and one
+    that is added has a default."""
+
+    KIND: ClassVar[str]
+
+
+class UndoStep(Stored):
+    """How to roll back one effect. Stored with its task, under the rules of :class:`TaskArguments`."""
+
+    KIND: ClassVar[str]
 
 
 class Undo(Stored):
-    """How to take back one effect: a handler's name and its arguments."""
+    """An :class:`UndoStep` as it is stored."""
 
     kind: str
     arguments: dict[str, Any] = Field(default_factory=dict)
@@ -42,7 +55,11 @@ class Task(Stored):
     """Where trying again may help."""
     resumes: bool = False
     """Whether one that a stop of the node cut off is run again; else it has failed."""
+    overtakes: bool = False
+    """Whether it runs at once, beside the task that holds its resources."""
     undo: tuple[Undo, ...] = ()
+    rollback_error: str = ""
+    """Why the last of its undo steps failed; they are retried before the next task on what it holds."""
     error: dict[str, str] | None = None
     result: dict[str, Any] = Field(default_factory=dict)
 

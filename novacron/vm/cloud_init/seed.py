@@ -24,8 +24,8 @@ from novacron.units import MIB
 from novacron.vm.cloud_init.iso9660 import iso_image
 from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 from novacron.vm.cloud_init.text_files import read_text
-from novacron.vm.description import Machine
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pool
 from novacron.vm.storage.volumes import directory_of, making
 
@@ -84,7 +84,7 @@ def check_user_data(data: bytes | str) -> str:
     return text
 
 
-def seed_files(machine: Machine) -> dict[str, bytes]:
+def seed_files(machine: Vm) -> dict[str, bytes]:
     """Name to content of what *machine* is to find. Pure."""
     # JSON is YAML too, but for letters beyond 16 bits, which are therefore written out.
     files = {
@@ -110,7 +110,7 @@ def seed_files(machine: Machine) -> dict[str, bytes]:
     return files
 
 
-def seed_image(machine: Machine) -> bytes:
+def seed_image(machine: Vm) -> bytes:
     """The content of that disk. Pure.
 
     Raises VmInvalidError: cloud-init could not use the machine's user data.
@@ -118,7 +118,7 @@ def seed_image(machine: Machine) -> bytes:
     return iso_image(LABEL, seed_files(machine))
 
 
-async def write_seed(pool: Pool, machine: Machine) -> tuple[str, int]:
+async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
     """Make the seed of *machine*, or make it anew. Returns its file, relative to *pool*, and size.
 
     Raises VmInvalidError: cloud-init could not use the machine's user data.
@@ -130,7 +130,7 @@ async def write_seed(pool: Pool, machine: Machine) -> tuple[str, int]:
     return file, len(image)
 
 
-def _user_data(machine: Machine) -> bytes:
+def _user_data(machine: Vm) -> bytes:
     ours: dict[str, Any] = {
         # For whatever is in both: the operator's stays, and lists are added up.
         "merge_how": [

@@ -7,18 +7,18 @@ from pathlib import Path
 
 import trio
 
-from novacron.vm.description import Disk, Machine
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.live_layers import LOOK, SLOW, open_files
 from novacron.vm.qemu.command_line import block_device, device
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
+from novacron.vm.spec import Disk, Vm
 
 RELEASE = 30.0
 """Seconds that a guest has to let a disk go. Linux takes one, and a guest that starts cannot hear."""
 
 
-async def plug(guest: Guest, machine: Machine, disk: Disk, path: Path) -> None:
+async def plug(guest: Guest, machine: Vm, disk: Disk, path: Path) -> None:
     """Let the guest of *machine* find *disk* at its slot. Harmless where it has it."""
     if await _has(guest, disk):
         return

@@ -17,13 +17,13 @@ import trio
 
 from novacron.record import Record
 from novacron.unix_sockets import connect
-from novacron.vm.description import Disk, Machine
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, mirroring
 from novacron.vm.live.live_layers import LOOK, SLOW
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import nbd, qemu_img, volumes
 from novacron.vm.storage.pools import Pools
 
@@ -44,12 +44,12 @@ class View(Record):
     """Whether the extents of *export* tell what has changed; else they tell where the holes are."""
 
 
-def written(machine: Machine) -> list[Disk]:
+def written(machine: Vm) -> list[Disk]:
     """Its disks but for media and the seed."""
     return [disk for disk in machine.disks if disk.kind == "disk"]
 
 
-async def fingerprint(pools: Pools, machine: Machine) -> str:
+async def fingerprint(pools: Pools, machine: Vm) -> str:
     """The fingerprint of a stopped machine: the same for as long as nothing writes to its disks."""
     found = []
     for disk in written(machine):
@@ -59,7 +59,7 @@ async def fingerprint(pools: Pools, machine: Machine) -> str:
 
 
 @contextlib.asynccontextmanager
-async def of_stopped(pools: Pools, machine: Machine) -> AsyncIterator[Sequence[View]]:
+async def of_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[View]]:
     """This takes no lock, so that the machine can start at any time: what was read counts only if the
     :func:`fingerprint` is the same afterwards."""
     async with contextlib.AsyncExitStack() as stack:
@@ -78,7 +78,7 @@ async def of_stopped(pools: Pools, machine: Machine) -> AsyncIterator[Sequence[V
 async def of_running(
     pools: Pools,
     hypervisor: Hypervisor,
-    machine: Machine,
+    machine: Vm,
     guest: Guest,
     moment: str,
     earlier: str,
@@ -125,7 +125,7 @@ async def of_running(
         yield views
 
 
-async def release(pools: Pools, machine: Machine, guest: Guest | None) -> None:
+async def release(pools: Pools, machine: Vm, guest: Guest | None) -> None:
     """Take back what :func:`of_running` made, however far it came, also in an earlier run of the node."""
     if guest is not None:
         nodes = await guest.execute("query-named-block-nodes", {"flat": True})

@@ -12,7 +12,7 @@ from typing import Any
 
 from novacron.record import Record
 from novacron.units import GIB, KIB, MIB
-from novacron.vm.description import Disk, Machine, Nic
+from novacron.vm.spec import Disk, Nic, Vm
 
 CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", "monitor", "screen"
 """Names of the sockets in a running machine's directory, where QEMU is started."""
@@ -51,14 +51,14 @@ class Surroundings(Record):
     """Whether its guest is not to run, as where only its disks are wanted."""
 
 
-def memory_bytes(machine: Machine, accelerator: str, version: tuple[int, int]) -> int:
+def memory_bytes(machine: Vm, accelerator: str, version: tuple[int, int]) -> int:
     """The size of the guest's memory. QEMU before 9.0 loses writes of an emulated guest that is moved,
     unless its memory is no multiple of 256 KiB."""
     whole = machine.memory_bytes // MIB * MIB
     return whole + ODD_MEMORY if accelerator == "tcg" and version < (9, 0) else whole
 
 
-def command_line(machine: Machine, around: Surroundings) -> list[str]:
+def command_line(machine: Vm, around: Surroundings) -> list[str]:
     """Program and arguments. Sockets are relative to the directory that it is started in."""
     size = memory_bytes(machine, around.accelerator, around.version)
     options: list[tuple[str, str | None]] = [
@@ -140,14 +140,14 @@ def command_line(machine: Machine, around: Surroundings) -> list[str]:
     return line
 
 
-def _machine(machine: Machine, around: Surroundings) -> str:
+def _machine(machine: Vm, around: Surroundings) -> str:
     parts = [machine.machine_type, "memory-backend=pc.ram"]
     if machine.firmware == "uefi":
         parts += ["pflash0=firmware", "pflash1=variables"]
     return ",".join(parts)
 
 
-def _physical_address_bits(machine: Machine) -> str:
+def _physical_address_bits(machine: Vm) -> str:
     """The CPU option for a guest that QEMU's default cannot address. It follows from the memory size
     alone, so that every host gives a VM the same CPU."""
     if machine.memory_bytes <= LARGEST_40_BIT_GUEST_BYTES:
@@ -170,7 +170,7 @@ def _monitor(name: str, mode: str) -> Sequence[tuple[str, str]]:
     ]
 
 
-def _firmware(machine: Machine, files: Mapping[str, str], name: str) -> dict[str, Any]:
+def _firmware(machine: Vm, files: Mapping[str, str], name: str) -> dict[str, Any]:
     node = {
         "driver": "raw",
         "node-name": name,
@@ -180,7 +180,7 @@ def _firmware(machine: Machine, files: Mapping[str, str], name: str) -> dict[str
     return node if name == "firmware" else _survivable(machine, node)
 
 
-def _survivable(machine: Machine, node: dict[str, Any]) -> dict[str, Any]:
+def _survivable(machine: Vm, node: dict[str, Any]) -> dict[str, Any]:
     """*node* as a machine needs it that another host may start at any time."""
     if machine.on_node_loss == "restart":
         # What a host's page cache holds is written whatever became of the machine.
@@ -191,7 +191,7 @@ def _survivable(machine: Machine, node: dict[str, Any]) -> dict[str, Any]:
     return node
 
 
-def block_device(machine: Machine, disk: Disk, path: str) -> dict[str, Any]:
+def block_device(machine: Vm, disk: Disk, path: str) -> dict[str, Any]:
     """The disk's content, as ``-blockdev`` and ``blockdev-add`` take it."""
     writable = disk.kind == "disk"
     node: dict[str, Any] = {
@@ -235,7 +235,7 @@ def device(disk: Disk) -> dict[str, Any]:
 
 
 def _disk(
-    machine: Machine, disk: Disk, path: str, version: tuple[int, int]
+    machine: Vm, disk: Disk, path: str, version: tuple[int, int]
 ) -> Sequence[tuple[str, str]]:
     node = block_device(machine, disk, path)
     # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.

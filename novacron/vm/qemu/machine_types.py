@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from novacron.vm.description import Hardware
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.installation import OLDEST, Qemu
+from novacron.vm.spec import Hardware
 
 BASELINE = f"pc-i440fx-{OLDEST[0]}.{OLDEST[1]}"
 """The newest type that every supported QEMU has."""

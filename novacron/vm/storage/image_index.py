@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 
 from novacron.dwcp import guest_memory
-from novacron.vm.description import Image
+from novacron.vm.spec import Image
 from novacron.vm.storage import nbd, qemu_img
 from novacron.vm.storage.images import image_file, index_file
 from novacron.vm.storage.pools import Pool, publish

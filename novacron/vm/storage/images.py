@@ -11,8 +11,8 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.vm.description import NAME_PATTERN, Image, new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import NAME_PATTERN, Image, new_id
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.formats import Found, Kind, recognize
 from novacron.vm.storage.incoming import Received

@@ -16,7 +16,7 @@ from pathlib import Path
 import trio
 
 from novacron.record import Record
-from novacron.vm.description import Machine
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pool
 from novacron.vm.storage.volumes import directory_of
 
@@ -45,7 +45,7 @@ class Merge(Record):
     upper: Layer
 
 
-def needed(machine: Machine) -> set[Layer]:
+def needed(machine: Vm) -> set[Layer]:
     """The layers that the machine's disks write to, and those of its snapshots."""
     found = {Layer(disk.pool, disk.file) for disk in machine.disks if disk.kind == "disk"}
     for snapshot in machine.snapshots:

@@ -22,8 +22,8 @@ import trio
 from novacron.durable import fsync_directory
 from novacron.text import readable
 from novacron.units import MIB
-from novacron.vm.description import Image
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.spec import Image
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.formats import LARGEST, has_data_file
 from novacron.vm.storage.images import image_file

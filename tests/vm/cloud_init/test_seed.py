@@ -16,16 +16,16 @@ from hypothesis import strategies as st
 from novacron.data_directory import DataDirectory
 from novacron.vm.cloud_init.iso9660 import iso_image
 from novacron.vm.cloud_init.seed import check_user_data, seed_files, write_seed
-from novacron.vm.description import Machine, Nic
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.spec import Nic, Vm
 from tests.vm.disk_files import ready_pools
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIO0zA+Kr5Yq3vUX2xQ9WuGJ0nHqkS5e0Wd1kY1nQyX2m me@laptop"
 CONFIG = "#cloud-config\npackages: [vim]\nruncmd:\n  - touch /é\n"
 
 
-def machine(user_data: str = "", nics: int = 1) -> Machine:
-    return Machine(
+def machine(user_data: str = "", nics: int = 1) -> Vm:
+    return Vm(
         name="web",
         memory_bytes=1,
         ssh_keys=(KEY,),
@@ -84,7 +84,7 @@ def test_files_lie_in_the_image_where_its_directories_say(files: dict[str, bytes
         assert found == files
 
 
-def _parts(wanted: Machine) -> list[tuple[str, str]]:
+def _parts(wanted: Vm) -> list[tuple[str, str]]:
     message = email.message_from_bytes(seed_files(wanted)["user-data"])
     return [
         (part.get_content_type(), part.get_payload(decode=True).decode())  # type: ignore[union-attr]

@@ -5,15 +5,15 @@ import subprocess
 
 import pytest
 
-from novacron.vm.description import Disk, Machine, Nic, Publish
 from novacron.vm.qemu.command_line import Surroundings, command_line, memory_bytes
 from novacron.vm.qemu.installation import PROGRAM
+from novacron.vm.spec import Disk, Nic, Publish, Vm
 
 GIB = 1024**3
 
 
 def machine(**more):
-    return Machine(
+    return Vm(
         **{
             "id": "6f1c7a52-0f0e-4c5e-9f4e-0d1f3f0c2b11",
             "name": "web",
@@ -40,7 +40,7 @@ def values(found, option):
 def test_two_starts_give_the_same_line():
     disk = Disk(name="root", file="machines/x/root.qcow2", size_bytes=GIB, slot=10)
     one = machine(disks=(disk,), nics=(Nic(mac="52:54:00:00:00:01"),))
-    again = Machine.model_validate_json(one.model_dump_json())
+    again = Vm.model_validate_json(one.model_dump_json())
     assert line(one) == line(again)
 
 

@@ -15,7 +15,6 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.vm.description import Disk, Machine, Nic, Publish
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.access import Group, user_for
 from novacron.vm.qemu.command_line import Surroundings, command_line, memory_bytes
@@ -23,6 +22,7 @@ from novacron.vm.qemu.installation import Installed
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
 from novacron.vm.qemu.processes import wait_ended
 from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.spec import Disk, Nic, Publish, Vm
 from novacron.vm.storage.qemu_img import create
 from tests.vm.launching import nothing_left
 
@@ -183,7 +183,7 @@ async def test_qemu_has_all_that_it_needs(open_data: DataDirectory, user: str) -
     image.chmod(0o644)
     await create(disk, 16 * MIB, backing="../../images/base.qcow2", format="qcow2", what="test")
     qemu = await Installed(None).get()
-    machine = Machine(
+    machine = Vm(
         name="web",
         memory_bytes=32 * MIB,
         machine_type=qemu.machine_type,

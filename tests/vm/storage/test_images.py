@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
-from novacron.vm.description import NAME_PATTERN
 from novacron.vm.errors import VmError, VmInvalidError
+from novacron.vm.spec import NAME_PATTERN
 from novacron.vm.storage.images import name_of, read_sha256, remove
 from tests.vm.disk_files import (
     CONTENT,

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Mapping
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
 from novacron.orchestration.references import find
-from novacron.vm.description import Image, Machine
 from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Image, Vm
 
 _KINDS = {
     "disk": ("a disk image", "--image"),
@@ -27,14 +27,14 @@ class Inventory:
     def __init__(self, records: HostRecords, on_change: Callable[[str, str, str], None]) -> None:
         self._records = records
         self._on_change = on_change
-        self._machines: dict[str, Machine] = {}
+        self._machines: dict[str, Vm] = {}
         self._images: dict[str, Image] = {}
         self.other_users: Callable[[Image], list[str]] = lambda image: []
         """Users of images that are not machines of this node."""
 
     async def open(self) -> None:
         for body in await self._records.load("machine"):
-            machine = Machine.model_validate_json(body)
+            machine = Vm.model_validate_json(body)
             self._machines[machine.id] = machine
         for body in await self._records.load("image"):
             image = Image.model_validate_json(body)
@@ -43,10 +43,10 @@ class Inventory:
     # --- Machines --------------------------------------------------------------------------------
 
     @property
-    def machines(self) -> Mapping[str, Machine]:
+    def machines(self) -> Mapping[str, Vm]:
         return self._machines
 
-    def machine(self, reference: str) -> Machine:
+    def machine(self, reference: str) -> Vm:
         """Raises VmNotFoundError, VmInvalidError."""
         return find(
             reference, self._machines, lambda one: one.name, "virtual machine", "novacron vm list"
@@ -61,25 +61,25 @@ class Inventory:
                     remedy=f"choose another name; `novacron vm show {machine.name}` shows that one",
                 )
 
-    def putting(self, machine: Machine) -> Put:
-        """The change that keeps *machine*, for :meth:`kept` to follow once it is made."""
+    def to_record(self, machine: Vm) -> Put:
+        """The change that keeps *machine*, for :meth:`cache` to follow once it is made."""
         return Put("machine", machine.id, machine.name, machine.model_dump_json())
 
-    def kept(self, machine: Machine) -> None:
+    def cache(self, machine: Vm) -> None:
         self._machines[machine.id] = machine
         self._on_change("vm", machine.id, machine.name)
 
-    async def keep(self, machine: Machine) -> Machine:
+    async def save(self, machine: Vm) -> Vm:
         """Keep *machine* as it is now.
 
         Raises VmConflictError: its name was taken meanwhile.
         """
         try:
-            await self._records.apply(self.putting(machine))
+            await self._records.apply(self.to_record(machine))
         except DatabaseConflictError:
             self.check_name(machine.name, machine.id)
             raise
-        self.kept(machine)
+        self.cache(machine)
         return machine
 
     async def drop(self, id: str) -> None:
@@ -132,7 +132,7 @@ class Inventory:
             self._on_change("image", id, image.name)
 
 
-def images_of(machine: Machine) -> set[str | None]:
+def images_of(machine: Vm) -> set[str | None]:
     """Ids of those that it needs, also for its snapshots, which may know other disks."""
     found: set[str | None] = set()
     for one in (machine, *(snapshot.hardware for snapshot in machine.snapshots)):

@@ -8,11 +8,11 @@ from pathlib import Path
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.machines.inventory import Inventory
 from novacron.orchestration.requests import ImportImage, ListImages
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
-from novacron.vm.description import Image, new_id
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Image, new_id
 from novacron.vm.storage import images
 from novacron.vm.storage.download import download
 from novacron.vm.storage.incoming import Received, receive
@@ -134,11 +134,11 @@ class Images:
 
     # --- Tasks -----------------------------------------------------------------------------------
 
-    async def _import(self, running: Running) -> None:
+    async def _import(self, running: TaskContext) -> None:
         received = dict(running.task.arguments["received"])
         await self._accept(running, Received(**received | {"path": Path(received["path"])}))
 
-    async def _fetch(self, running: Running) -> None:
+    async def _fetch(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         pool = self._pools.get(arguments["pool"])
         received = await download(
@@ -150,7 +150,7 @@ class Images:
         )
         await self._accept(running, received)
 
-    async def _accept(self, running: Running, received: Received) -> None:
+    async def _accept(self, running: TaskContext, received: Received) -> None:
         arguments = running.task.arguments
         running.progress("checking it")
         await running.undo_with("remove_image", id=arguments["id"], pool=received.pool)

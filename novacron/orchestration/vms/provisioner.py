@@ -7,17 +7,17 @@ from collections.abc import Collection
 
 import trio
 
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.lifetimes import ending
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.views import summary
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.lifetimes import ending
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.views import summary
 from novacron.vm.cloud_init.seed import seed_files, write_seed
-from novacron.vm.description import Machine
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks.bridges import check_bridge
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.installation import firmware
+from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pools
@@ -45,7 +45,7 @@ class Provisioner:
         tasks.handle("vm.delete", self._delete)
         tasks.undo("remove_machine", self.remove)
 
-    async def check(self, machine: Machine) -> None:
+    async def check(self, machine: Vm) -> None:
         """Check that the files of *machine* could be made now.
 
         Raises VmError: no room, no pool, no firmware, keys or user data that nobody could use.
@@ -60,7 +60,7 @@ class Provisioner:
         if any(disk.kind == "seed" for disk in machine.disks):
             seed_files(machine)
 
-    async def create(self, machine: Machine, *, start: bool, caller: str) -> Task:
+    async def create(self, machine: Vm, *, start: bool, caller: str) -> Task:
         return await self._tasks.submit(
             "vm.create",
             machine.name,
@@ -70,7 +70,7 @@ class Provisioner:
             deadline=scaled_seconds(CREATE_DEADLINE, machine.memory_bytes),
         )
 
-    async def delete(self, machine: Machine, *, caller: str) -> Task:
+    async def delete(self, machine: Vm, *, caller: str) -> Task:
         return await self._tasks.submit(
             "vm.delete",
             machine.name,
@@ -80,12 +80,12 @@ class Provisioner:
             resumes=True,
         )
 
-    async def _create(self, running: Running) -> None:
-        machine = Machine.model_validate(running.task.arguments["machine"])
+    async def _create(self, running: TaskContext) -> None:
+        machine = Vm.model_validate(running.task.arguments["machine"])
         self._inventory.check_name(machine.name)
         # On record from here on: its name is taken, and a list shows it.
-        await running.undo_with("remove_machine", self._inventory.putting(machine), id=machine.id)
-        self._inventory.kept(machine)
+        await running.undo_with("remove_machine", self._inventory.to_record(machine), id=machine.id)
+        self._inventory.cache(machine)
         running.progress("making its disks")
         await self.make_files(machine)
         if running.task.arguments["start"]:
@@ -93,10 +93,10 @@ class Provisioner:
             machine = machine.model_copy(update={"wanted": "running"})
             await self._power.start(machine)
         shown = summary(machine, self._power, "", self._hypervisor.accelerator_name)
-        await running.commit(self._inventory.putting(machine), result={"vm": shown})
-        self._inventory.kept(machine)
+        await running.commit(self._inventory.to_record(machine), result={"vm": shown})
+        self._inventory.cache(machine)
 
-    async def make_files(self, machine: Machine, but: Collection[str] = ()) -> None:
+    async def make_files(self, machine: Vm, but: Collection[str] = ()) -> None:
         """Its directory, disks, seed and variables. What is there already is made anew. *but*: pools
         where its files stay as they are."""
         directory = self._hypervisor.machine_directory(machine)
@@ -118,7 +118,7 @@ class Provisioner:
                 shutil.copyfile, firmware()[1], directory / "uefi-variables.fd"
             )
 
-    async def _delete(self, running: Running) -> None:
+    async def _delete(self, running: TaskContext) -> None:
         id = running.task.arguments["id"]
         machine = self._inventory.machines.get(id)
         await self.remove(id)
@@ -131,7 +131,7 @@ class Provisioner:
             await self.remove_files(machine)
             await self._inventory.drop(id)
 
-    async def remove_files(self, machine: Machine, but: Collection[str] = ()) -> None:
+    async def remove_files(self, machine: Vm, but: Collection[str] = ()) -> None:
         """End a machine, and remove what this host has of it, but for its record and files in the pools
         *but*."""
         await self._power.stop(machine, force=True, within=0)

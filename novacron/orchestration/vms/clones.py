@@ -10,19 +10,19 @@ import shutil
 
 import trio
 
-from novacron.orchestration.machines.admission import Admission
-from novacron.orchestration.machines.blueprint import new_mac
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.layers import Layers
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.snapshots import Snapshots, as_it_was
-from novacron.orchestration.machines.views import summary
 from novacron.orchestration.requests import CloneVm
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.snapshots import Snapshots, as_it_was
+from novacron.orchestration.vms.views import summary
 from novacron.vm.cloud_init.seed import write_seed
-from novacron.vm.description import Disk, Machine, Nic, new_id
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers
+from novacron.vm.spec import Disk, Nic, Vm, new_id
 from novacron.vm.storage import volumes
 from novacron.vm.storage.pools import Pools
 
@@ -82,13 +82,13 @@ class Clones:
             holds=[clone.id, original.id],
         )
 
-    async def _clone(self, running: Running) -> None:
+    async def _clone(self, running: TaskContext) -> None:
         arguments = running.task.arguments
-        clone = Machine.model_validate(arguments["machine"])
+        clone = Vm.model_validate(arguments["machine"])
         original = self._inventory.machine(arguments["original"])
         self._inventory.check_name(clone.name)
-        await running.undo_with("remove_machine", self._inventory.putting(clone), id=clone.id)
-        self._inventory.kept(clone)
+        await running.undo_with("remove_machine", self._inventory.to_record(clone), id=clone.id)
+        self._inventory.cache(clone)
         written = {disk.id: disk.file for disk in original.disks}
         guest = None if arguments["snapshot"] else await self._layers.guest(original.id)
         if guest is not None:
@@ -111,10 +111,10 @@ class Clones:
             clone = await self._power.make_bootable(clone.model_copy(update={"wanted": "running"}))
             await self._power.start(clone)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
-        await running.commit(self._inventory.putting(clone), result={"vm": shown})
-        self._inventory.kept(clone)
+        await running.commit(self._inventory.to_record(clone), result={"vm": shown})
+        self._inventory.cache(clone)
 
-    async def _copy(self, running: Running, disk: Disk, file: str) -> None:
+    async def _copy(self, running: TaskContext, disk: Disk, file: str) -> None:
         pool = self._pools.get(disk.pool)
         image = self._inventory.images.get(disk.image) if disk.image else None
 
@@ -124,7 +124,7 @@ class Clones:
         await volumes.copy(self._pools, pool, file, pool, disk.file, image, tell)
 
 
-def copy_of(machine: Machine, name: str) -> Machine:
+def copy_of(machine: Vm, name: str) -> Vm:
     """The description of a new machine like *machine*."""
     id = new_id()
     disks = []
@@ -140,6 +140,6 @@ def copy_of(machine: Machine, name: str) -> Machine:
     ]
     own = {"id": id, "name": name, "disks": tuple(disks), "nics": tuple(nics)}
     fresh = {"snapshots": (), "current": None, "wanted": "stopped", "taken": None}
-    return Machine.model_validate(
+    return Vm.model_validate(
         machine.model_copy(update=own | fresh).model_dump(exclude={"created_at"})
     )

@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 
 from novacron.component import JsonObject
-from novacron.orchestration.machines.power import Power
-from novacron.vm.description import Machine
+from novacron.orchestration.vms.power import Power
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Vm
 
 _DOING = {
     "vm.create": "creating",
@@ -21,7 +21,7 @@ _DOING = {
 """The state shown for a stopped machine while a task works on it."""
 
 
-def summary(machine: Machine, power: Power, busy: str, accelerator: str) -> JsonObject:
+def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObject:
     """The fields of a machine in a list."""
     guest = power.guests.get(machine.id)
     started = guest.started_at if guest else None
@@ -61,9 +61,7 @@ def summary(machine: Machine, power: Power, busy: str, accelerator: str) -> Json
     }
 
 
-def details(
-    machine: Machine, guest: Guest | None, used: dict[str, int], directory: str
-) -> JsonObject:
+def details(machine: Vm, guest: Guest | None, used: dict[str, int], directory: str) -> JsonObject:
     """The further fields in the view of one machine. *used*: bytes that each disk takes, by its id."""
     return {
         "disks": [

@@ -13,13 +13,13 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NovaCronError
 from novacron.orchestration.events import Events
-from novacron.orchestration.machines.admission import Admission, check_forwarding, check_ports
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.vm.description import Machine
+from novacron.orchestration.vms.admission import Admission, check_forwarding, check_ports
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.qemu.guest import BEAT_DEADLINE, Guest
 from novacron.vm.qemu.machine_types import bootable_machine_type
+from novacron.vm.spec import Vm
 
 log = logging.getLogger("novacron.vm")
 
@@ -73,7 +73,7 @@ class Power:
         self._only_disks: set[str] = set()
         """Machines whose QEMU has no guest that runs."""
 
-    def running(self) -> list[Machine]:
+    def running(self) -> list[Vm]:
         """Those that have memory and ports of this host."""
         machines = self._inventory.machines
         return [machines[id] for id in self.guests if id in machines and id not in self._only_disks]
@@ -103,9 +103,7 @@ class Power:
                     extra={"vm": id, "pid": process.pid},
                 )
 
-    async def start(
-        self, machine: Machine, *, incoming: bool = False, paused: bool = False
-    ) -> Guest:
+    async def start(self, machine: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
         """Start *machine*; it runs when this returns, unless it waits for its state or is *paused*.
 
         Raises:
@@ -122,7 +120,7 @@ class Power:
             machine = await self.make_bootable(machine)
         return await self._start(machine, incoming=incoming, paused=paused)
 
-    async def make_bootable(self, machine: Machine) -> Machine:
+    async def make_bootable(self, machine: Vm) -> Vm:
         """*machine* with a machine type that this host's QEMU has, which is saved. Only for a guest that
         is about to boot: saved memory fits no other type."""
         qemu = (await self._hypervisor.facts()).qemu
@@ -139,12 +137,12 @@ class Power:
         change = {"machine_type": machine_type}
         saved = self._inventory.machines.get(machine.id)
         if saved is machine:
-            return await self._inventory.keep(machine.model_copy(update=change))
+            return await self._inventory.save(machine.model_copy(update=change))
         if saved is not None:
-            await self._inventory.keep(saved.model_copy(update=change))
+            await self._inventory.save(saved.model_copy(update=change))
         return machine.model_copy(update=change)
 
-    async def open_disks(self, machine: Machine, *, incoming: bool = False) -> Guest:
+    async def open_disks(self, machine: Vm, *, incoming: bool = False) -> Guest:
         """Start a QEMU for the disks of *machine* alone: its guest does not run, and takes neither memory
         nor ports. *incoming*: they are to be written from outside.
 
@@ -162,9 +160,7 @@ class Power:
         )
         return await self._start(machine, incoming=incoming, paused=True)
 
-    async def _start(
-        self, machine: Machine, *, incoming: bool = False, paused: bool = False
-    ) -> Guest:
+    async def _start(self, machine: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
         if machine.id in self._launching or machine.id in self.guests:
             raise VmConflictError(f"{machine.name} is already being started")
         launched = self._launching[machine.id] = trio.Event()
@@ -190,7 +186,7 @@ class Power:
                 remedy="look at what it was given with `novacron vm show`",
             )
         if machine.restart_needed and self._inventory.machines.get(machine.id) is machine:
-            await self._inventory.keep(machine.model_copy(update={"restart_needed": False}))
+            await self._inventory.save(machine.model_copy(update={"restart_needed": False}))
         return guest
 
     def _attend(self, guest: Guest) -> None:
@@ -209,7 +205,7 @@ class Power:
         del self.guests[guest.id]
         self._only_disks.discard(guest.id)
         guest.settled.set()
-        self.told(guest)
+        self.publish_state(guest)
         while True:
             if not self._busy(guest.id):
                 break
@@ -224,7 +220,7 @@ class Power:
             log.info("a machine ended: %s", self.last_exit[guest.id], extra={"vm": machine.name})
             await self.ended_by_itself(machine, clean=clean, lasted=lasted)
 
-    def told(self, guest: Guest) -> None:
+    def publish_state(self, guest: Guest) -> None:
         """Pass on that the state of *guest* is another one."""
         ended = guest.ended.is_set()
         self._events.publish(
@@ -242,11 +238,11 @@ class Power:
 
     # --- Policy ----------------------------------------------------------------------------------
 
-    async def ended_by_itself(self, machine: Machine, *, clean: bool, lasted: float) -> None:
+    async def ended_by_itself(self, machine: Vm, *, clean: bool, lasted: float) -> None:
         """Start it again if its policy says so, after a delay that doubles each time."""
         again = machine.restart == "always" or (machine.restart == "on-failure" and not clean)
         if not again:
-            await self._inventory.keep(machine.model_copy(update={"wanted": "stopped"}))
+            await self._inventory.save(machine.model_copy(update={"wanted": "stopped"}))
             return
         if lasted > STEADY:
             self.restarts.pop(machine.id, None)
@@ -256,7 +252,7 @@ class Power:
         finally:
             self._returning.discard(machine.id)
 
-    async def _start_again(self, machine: Machine) -> None:
+    async def _start_again(self, machine: Vm) -> None:
         while True:
             count = self.restarts[machine.id] = self.restarts.get(machine.id, 0) + 1
             delay = min(LONGEST_DELAY, self._settings.restart_delay * 2 ** min(count - 1, 20))
@@ -285,7 +281,7 @@ class Power:
 
     # --- Ending ----------------------------------------------------------------------------------
 
-    async def stop(self, machine: Machine, *, force: bool, within: float) -> None:
+    async def stop(self, machine: Vm, *, force: bool, within: float) -> None:
         """Returns once it has ended. Harmless for one that does not run.
 
         Raises VmUnresponsiveError: the guest did not shut down in time; it runs on.
@@ -307,7 +303,7 @@ class Power:
             await guest.end()
         await guest.settled.wait()
 
-    async def _guest_to_stop(self, machine: Machine) -> Guest | None:
+    async def _guest_to_stop(self, machine: Vm) -> Guest | None:
         """Asks the host too, so that no stop is reported while QEMU runs: a start that was cancelled may
         have left one that nobody attends."""
         while True:
@@ -328,7 +324,7 @@ class Power:
             return guest
 
 
-def check_here(machine: Machine) -> None:
+def check_here(machine: Vm) -> None:
     """Raises VmConflictError: another node may run it, and two must never."""
     move = machine.move
     if move is not None and move.state == "leaving":

@@ -15,10 +15,10 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put
 from novacron.ml.errors import ModelUnavailableError
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
-from novacron.vm.description import Machine
+from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron.ml.component import Ml
@@ -43,11 +43,11 @@ class Life(Record):
     deleted_at: float | None = None
 
 
-def life_of(machine: Machine) -> Life:
+def life_of(machine: Vm) -> Life:
     return Life(machine.name, machine.cpus, machine.memory_bytes, machine.created_at)
 
 
-def ending(machine: Machine) -> Put:
+def ending(machine: Vm) -> Put:
     """The change that remembers how long a machine lived that is deleted now."""
     life = life_of(machine)._replace(deleted_at=time.time())
     slot = zlib.crc32(machine.id.encode()) % KEPT_LIVES
@@ -106,7 +106,7 @@ class Learner:
 
         return await trio.to_thread.run_sync(rows)
 
-    def life(self, machine: Machine) -> tuple[int, float]:
+    def life(self, machine: Vm) -> tuple[int, float]:
         """``Need.life`` of a machine of this node."""
         return classified({life_of(one) for one in (machine, *self._inventory.machines.values())})[
             life_of(machine)
@@ -133,7 +133,7 @@ class Learner:
         name = (await self.engine()).model(arguments["model"]).name
         return await self._tasks.submit("ml.train", name, arguments, caller=caller, holds=["ml"])
 
-    async def _train(self, running: Running) -> None:
+    async def _train(self, running: TaskContext) -> None:
         name, arguments = running.task.subject, running.task.arguments
         engine = await self.engine()
         result = await engine.train(

@@ -19,11 +19,11 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Remove
 from novacron.errors import DatabaseError
 from novacron.record import Record
-from novacron.vm.description import Machine
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.vm")
@@ -90,7 +90,7 @@ async def shut_down_guests(
         nursery.cancel_scope.cancel()
 
 
-def dependents(machines: Collection[Machine]) -> dict[str, set[str]]:
+def dependents(machines: Collection[Vm]) -> dict[str, set[str]]:
     """For each VM's id, the ids of those that shut down before it: the VMs that start after it, directly or
     through others. VMs whose ``after`` forms a cycle do not wait for each other."""
     by_name = {machine.name: machine for machine in machines}
@@ -106,14 +106,14 @@ def dependents(machines: Collection[Machine]) -> dict[str, set[str]]:
     return {id: {other for other in needs if id in needs[other]} - needs[id] for id in needs}
 
 
-async def _read_records(data: DataDirectory) -> Mapping[str, Machine]:
+async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
     """The VMs by id. A full or failing disk costs the order, not the clean shutdown."""
     records = HostRecords(data.root / "vm" / "state.db", data)
-    machines: list[Machine] = []
+    machines: list[Vm] = []
     try:
         for notice in await records.open():
             log.warning(notice)
-        machines = [Machine.model_validate_json(body) for body in await records.load("machine")]
+        machines = [Vm.model_validate_json(body) for body in await records.load("machine")]
         # The next start of the node counts as a boot even if the kernel stays, as in a soft reboot.
         await records.apply(Remove("host_boot", "host"))
     except DatabaseError as exc:
@@ -123,11 +123,11 @@ async def _read_records(data: DataDirectory) -> Mapping[str, Machine]:
     return {machine.id: machine for machine in machines}
 
 
-def _unrecorded(id: str) -> Machine:
-    return Machine(id=id, name=id, memory_bytes=0)
+def _unrecorded(id: str) -> Vm:
+    return Vm(id=id, name=id, memory_bytes=0)
 
 
-async def _ask(guest: Guest, machine: Machine | None, timeout_seconds: float) -> str:
+async def _ask(guest: Guest, machine: Vm | None, timeout_seconds: float) -> str:
     """Press the power button until QEMU ends; returns why it did not, or nothing."""
     if machine is not None and machine.move is not None and machine.move.state != "arrived":
         return f"the VM is being migrated and may be running on {machine.move.node_name}"

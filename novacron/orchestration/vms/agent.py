@@ -13,16 +13,16 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import HostRecords, Put
 from novacron.errors import NovaCronError
-from novacron.orchestration.machines.admission import Admission
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.power import Power
 from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
 from novacron.units import MIB
-from novacron.vm.description import Machine, Stored
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Stored, Vm
 
 log = logging.getLogger("novacron.agent")
 
@@ -81,7 +81,7 @@ class Agent:
 
     # --- With the node ---------------------------------------------------------------------------
 
-    async def _missing(self) -> Sequence[Machine]:
+    async def _missing(self) -> Sequence[Vm]:
         """Machines that do not run and should.
 
         After a restart of the host each is asked for its ``autostart``. After one of the node alone, a
@@ -117,10 +117,10 @@ class Agent:
             if wanted:
                 found.append(machine)
             elif machine.wanted == "running":
-                await self._inventory.keep(machine.model_copy(update={"wanted": "stopped"}))
+                await self._inventory.save(machine.model_copy(update={"wanted": "stopped"}))
         return found
 
-    async def _start_all(self, machines: Sequence[Machine]) -> None:
+    async def _start_all(self, machines: Sequence[Vm]) -> None:
         """Each once those it names in ``after`` are ready, a few at a time."""
         if not machines:
             return
@@ -128,7 +128,7 @@ class Agent:
         ready = {machine.name: trio.Event() for machine in machines}
         slots = trio.CapacityLimiter(self._settings.parallel_starts)
 
-        async def start(machine: Machine) -> None:
+        async def start(machine: Vm) -> None:
             try:
                 await self._wait_for(machine, ready)
                 if machine.id in self._interrupted:
@@ -147,7 +147,7 @@ class Agent:
                     await self._power.start(machine)
                 current = self._inventory.machines.get(machine.id, machine)
                 if current.wanted != "running":
-                    await self._inventory.keep(current.model_copy(update={"wanted": "running"}))
+                    await self._inventory.save(current.model_copy(update={"wanted": "running"}))
                 await self._until_ready(machine)
             except NovaCronError as exc:
                 self._power.last_exit[machine.id] = f"it was not started with the node: {exc}"
@@ -161,14 +161,14 @@ class Agent:
             for machine in machines:
                 nursery.start_soon(start, machine)
 
-    async def _after_task(self, id: str) -> Machine | None:
+    async def _after_task(self, id: str) -> Vm | None:
         """The VM once its task is rolled back or finished, which may have stopped, moved or deleted it."""
         while True:
             if not self._tasks.busy(id):
                 return self._inventory.machines.get(id)
             await trio.sleep(READY_LOOK)
 
-    async def _wait_for(self, machine: Machine, ready: dict[str, trio.Event]) -> None:
+    async def _wait_for(self, machine: Vm, ready: dict[str, trio.Event]) -> None:
         """A circle, or one that never gets ready, ends with the time-out: it is started all the same."""
         with trio.move_on_after(self._settings.ready_timeout) as scope:
             for name in machine.after:
@@ -181,7 +181,7 @@ class Agent:
                 extra={"vm": machine.name, "after": list(machine.after)},
             )
 
-    async def _until_ready(self, machine: Machine) -> None:
+    async def _until_ready(self, machine: Vm) -> None:
         guest = self._power.guests.get(machine.id)
         if guest is None or machine.ready == "started":
             return
@@ -191,7 +191,7 @@ class Agent:
                     return
                 await trio.sleep(READY_LOOK)
 
-    async def _is_ready(self, machine: Machine, guest: Guest) -> bool:
+    async def _is_ready(self, machine: Vm, guest: Guest) -> bool:
         if machine.ready == "agent":
             return await guest.agent.answers()
         port = int(machine.ready.removeprefix("tcp:"))
@@ -214,7 +214,7 @@ class Agent:
                 if machine is not None:
                     await self._try_again(machine, guest)
 
-    async def _try_again(self, machine: Machine, guest: Guest) -> None:
+    async def _try_again(self, machine: Vm, guest: Guest) -> None:
         name = guest.full
         disk = next((disk for disk in machine.disks if disk.name == name), None)
         if disk is None:

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from novacron.orchestration.requests import DeleteVm, StopVm
-from novacron.vm.description import Move
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu import processes
+from novacron.vm.spec import Move
 from tests.orchestration.hosts import create, ended, state, until
 
 LEAVING = Move(id="move", node="b", node_name="b", state="leaving")
@@ -37,7 +37,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
     async with host.running() as parts:
         changes = {"db": {"on_node_loss": "restart"}, "web": {"move": LEAVING}}
         for name, change in changes.items():
-            await parts.inventory.keep((await create(parts, name)).model_copy(update=change))
+            await parts.inventory.save((await create(parts, name)).model_copy(update=change))
         before = {id: guest.process for id, guest in parts.power.guests.items()}
         launcher = int((await parts.hypervisor._launcher._ask("hello"))[0][1])
     if lost == "launcher":
@@ -59,7 +59,7 @@ async def test_the_qemu_of_another_node_of_this_host_is_left_alone(hosts):
     async with hosts[0].running() as a:
         machine = await create(a, "web")
         async with hosts[1].running() as b:
-            await b.inventory.keep(
+            await b.inventory.save(
                 machine.model_copy(update={"move": LEAVING, "wanted": "stopped"})
             )
             b.hypervisor.directory(machine.id).mkdir(parents=True)

@@ -9,7 +9,6 @@ import sys
 
 import pytest
 
-from novacron.orchestration.machines.layers import Layers
 from novacron.orchestration.requests import (
     DeleteSnapshot,
     EditVm,
@@ -18,6 +17,7 @@ from novacron.orchestration.requests import (
     StopVm,
     TakeSnapshot,
 )
+from novacron.orchestration.vms.layers import Layers
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import memory_file, saved_memory
 from novacron.vm.storage import volumes

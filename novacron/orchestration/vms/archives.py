@@ -15,19 +15,19 @@ from typing import Any
 
 import trio
 
-from novacron.orchestration.machines.admission import Admission
-from novacron.orchestration.machines.blueprint import new_mac
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.machines.snapshots import Snapshots, as_it_was
-from novacron.orchestration.machines.views import summary
 from novacron.orchestration.requests import DeleteSnapshot, TakeSnapshot
-from novacron.orchestration.tasks.queue import ENDED, Running, Task, Tasks
+from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import check_done
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.snapshots import Snapshots, as_it_was
+from novacron.orchestration.vms.views import summary
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import write_seed
-from novacron.vm.description import Image, Machine, new_id
 from novacron.vm.errors import VmError, VmNotFoundError
+from novacron.vm.spec import Image, Vm, new_id
 from novacron.vm.storage import images
 from novacron.vm.storage.incoming import Received, receive
 from novacron.vm.storage.pools import LOCAL, Pools
@@ -90,7 +90,7 @@ class Archives:
             chunks.close()
         check_done(await self._tasks.ended(task.id))
 
-    async def _export(self, running: Running) -> None:
+    async def _export(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         reader = self._readers.pop(arguments["reader"])
         machine = self._inventory.machine(arguments["id"])
@@ -148,7 +148,7 @@ class Archives:
         }
         return await self._tasks.submit("vm.import", name or "a machine", arguments, caller=caller)
 
-    async def _import(self, running: Running) -> None:
+    async def _import(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         received = Received(**arguments["received"] | {"path": Path(arguments["received"]["path"])})
         pool = self._pools.get(received.pool)
@@ -173,14 +173,14 @@ class Archives:
                 await images.remove(pool, image.id)
         await running.commit(
             *(self._inventory.image_changes(image) for image in new),
-            self._inventory.putting(machine),
+            self._inventory.to_record(machine),
             result={"vm": summary(machine, self._power, "", "")},
         )
         for image in new:
             self._inventory.image_kept(image)
-        self._inventory.kept(machine)
+        self._inventory.cache(machine)
 
-    def _fitted(self, machine: Machine, name: str) -> Machine:
+    def _fitted(self, machine: Vm, name: str) -> Vm:
         """With *name*, and addresses that no other machine here has."""
         taken = {nic.mac for other in self._inventory.machines.values() for nic in other.nics}
         nics = [
@@ -209,5 +209,5 @@ class Archives:
             await archive.remove_unpacked(self._pools.get(pool), id)
 
 
-def _tell(running: Running, text: str, done: int, total: int) -> None:
+def _tell(running: TaskContext, text: str, done: int, total: int) -> None:
     running.progress(text, done, total, "bytes")

@@ -18,9 +18,9 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.environment.machine import Machine as Host
 from novacron.environment.ports import holders
 from novacron.text import readable
-from novacron.vm.description import Machine, Publish, Stored
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.qemu.allowances import guest_capacity_bytes
+from novacron.vm.spec import Publish, Stored, Vm
 
 
 class _Cordon(Stored):
@@ -76,7 +76,7 @@ class Admission:
                 remedy="choose another node, or `novacron node uncordon`",
             )
 
-    def check_size(self, machine: Machine) -> None:
+    def check_size(self, machine: Vm) -> None:
         """Raises VmCapacityError: this host could never run it."""
         if machine.memory_bytes > self.memory_limit:
             raise VmCapacityError(
@@ -103,12 +103,12 @@ class Admission:
         finally:
             self._lent_bytes -= memory_bytes
 
-    def _committed(self, running: Iterable[Machine]) -> int:
+    def _committed(self, running: Iterable[Vm]) -> int:
         """A full host lends from its reserve: that does not put it over its limit."""
         machines = sum(machine.memory_bytes for machine in running)
         return max(machines, min(machines + self._lent_bytes, self.memory_limit))
 
-    def check_room(self, machine: Machine, running: Iterable[Machine]) -> None:
+    def check_room(self, machine: Vm, running: Iterable[Vm]) -> None:
         """Raises VmCapacityError: not beside those that run."""
         self.check_size(machine)
         others = [other for other in running if other.id != machine.id]
@@ -135,7 +135,7 @@ class Admission:
                 key="vm.cpu_overcommit",
             )
 
-    def view(self, running: Sequence[Machine]) -> JsonObject:
+    def view(self, running: Sequence[Vm]) -> JsonObject:
         cordon = self._cordon
         return {
             "cordoned": cordon is not None,
@@ -150,9 +150,7 @@ class Admission:
         }
 
 
-async def check_ports(
-    machine: Machine, others: Iterable[Machine], before: Machine | None = None
-) -> None:
+async def check_ports(machine: Vm, others: Iterable[Vm], before: Vm | None = None) -> None:
     """Check that every port *machine* publishes is free on this host.
 
     Args:
@@ -184,7 +182,7 @@ async def check_ports(
             await trio.to_thread.run_sync(_try, machine.name, port)
 
 
-def check_forwarding(machine: Machine, complaint: str) -> None:
+def check_forwarding(machine: Vm, complaint: str) -> None:
     """Raises VmConflictError: QEMU ended with *complaint* because it may not open a port that this node
     may: it runs as another user."""
     low = [port for nic in machine.nics for port in nic.publish if port.host_port < 1024]

@@ -8,18 +8,18 @@ from typing import Any
 
 import trio
 
-from novacron.orchestration.machines.admission import Admission, check_ports
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.layers import Layers
-from novacron.orchestration.machines.power import Power
 from novacron.orchestration.references import find
 from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
-from novacron.vm.description import Hardware, Machine, Snapshot, new_id
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, saved_memory
 from novacron.vm.qemu.machine_types import check_machine_type
+from novacron.vm.spec import Hardware, Snapshot, Vm, new_id
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pools
@@ -49,7 +49,7 @@ class Snapshots:
         tasks.undo("remove_file", self._remove_file, safe_later=True)
         tasks.undo("return_to", self._return_to)
 
-    def find(self, machine: Machine, reference: str) -> Snapshot:
+    def find(self, machine: Vm, reference: str) -> Snapshot:
         """Raises VmNotFoundError, VmInvalidError."""
         return find(
             reference,
@@ -79,7 +79,7 @@ class Snapshots:
         arguments = {"id": machine.id, "snapshot": new_id()}
         return await self._submit("vm.snapshot", machine, caller, arguments | wanted.model_dump())
 
-    async def _take(self, running: Running) -> None:
+    async def _take(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         machine = self._inventory.machine(arguments["id"])
         _check_name(machine, arguments["name"])
@@ -123,8 +123,8 @@ class Snapshots:
             "memory_bytes": snapshot.memory_bytes,
             "paused_seconds": round(snapshot.paused_seconds, 3),
         }
-        await running.commit(self._inventory.putting(machine), result=result)
-        self._inventory.kept(machine)
+        await running.commit(self._inventory.to_record(machine), result=result)
+        self._inventory.cache(machine)
 
     async def _remove_file(self, pool: str, file: str) -> None:
         await volumes.remove(self._pools.get(pool), file)
@@ -154,7 +154,7 @@ class Snapshots:
         arguments = {"id": machine.id, "snapshot": snapshot.id}
         return await self._submit("vm.restore", machine, caller, arguments, resumes=True)
 
-    async def _restore(self, running: Running) -> None:
+    async def _restore(self, running: TaskContext) -> None:
         machine = self._inventory.machine(running.task.arguments["id"])
         snapshot = self.find(machine, running.task.arguments["snapshot"])
         restored = as_it_was(machine, snapshot)
@@ -181,7 +181,7 @@ class Snapshots:
         # What it ran with ends here; up to now it could go on.
         await self._power.stop(machine, force=True, within=0)
         restored = restored.model_copy(update={"disks": tuple(upper)})
-        await self._inventory.keep(restored)
+        await self._inventory.save(restored)
         if memory is not None:
             running.progress("taking up its memory")
             guest = await self._power.start(restored, incoming=True)
@@ -193,8 +193,8 @@ class Snapshots:
             await self._power.start(restored)
         await self._layers.merge_later(restored, needed(machine) - needed(restored))
         result = {"id": machine.id, "name": machine.name, "snapshot": snapshot.name}
-        await running.commit(self._inventory.putting(restored), result=result)
-        self._inventory.kept(restored)
+        await running.commit(self._inventory.to_record(restored), result=result)
+        self._inventory.cache(restored)
 
     async def _return_to(
         self,
@@ -213,7 +213,7 @@ class Snapshots:
             await self._power.stop(machine, force=True, within=0)
             changes = {"current": current, "wanted": wanted}
             machine = machine.with_hardware(before).model_copy(update=changes)
-            await self._inventory.keep(machine)
+            await self._inventory.save(machine)
         await self._layers.tidy(id, made)
         if wanted == "running" and id not in self._power.guests:
             await self._submit("vm.start", machine, "", {"id": id})
@@ -232,11 +232,11 @@ class Snapshots:
         }
         return await self._submit("vm.snapshot.delete", machine, caller, arguments, resumes=True)
 
-    async def _delete(self, running: Running) -> None:
+    async def _delete(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         machine = self._inventory.machine(arguments["id"])
         # Off the record first: from here on it cannot be whole.
-        machine = await self._inventory.keep(_without(machine, arguments["snapshot"]))
+        machine = await self._inventory.save(_without(machine, arguments["snapshot"]))
         file = _memory_file(machine, arguments["snapshot"])
         await volumes.remove(self._pools.get(machine.pool), file)
         await self._layers.tidy(machine.id, arguments["gone"], running)
@@ -245,7 +245,7 @@ class Snapshots:
     async def _submit(
         self,
         kind: str,
-        machine: Machine,
+        machine: Vm,
         caller: str,
         arguments: dict[str, Any],
         *,
@@ -256,7 +256,7 @@ class Snapshots:
         )
 
 
-def _check_name(machine: Machine, name: str) -> None:
+def _check_name(machine: Vm, name: str) -> None:
     for snapshot in machine.snapshots:
         if snapshot.name.lower() == name.lower():
             raise VmConflictError(
@@ -266,11 +266,11 @@ def _check_name(machine: Machine, name: str) -> None:
             )
 
 
-def _memory_file(machine: Machine, snapshot: str) -> str:
+def _memory_file(machine: Vm, snapshot: str) -> str:
     return f"{volumes.directory_of(machine.id)}/{snapshot}.memory"
 
 
-def as_it_was(machine: Machine, snapshot: Snapshot) -> Machine:
+def as_it_was(machine: Vm, snapshot: Snapshot) -> Vm:
     """With the disks of the snapshot, which must not be written to. What this host does for it, such as
     published ports, stays as it is now."""
     hardware = snapshot.hardware or machine.hardware()
@@ -287,7 +287,7 @@ def as_it_was(machine: Machine, snapshot: Snapshot) -> Machine:
     return machine.with_hardware(hardware).model_copy(update=changes)
 
 
-def _without(machine: Machine, id: str) -> Machine:
+def _without(machine: Vm, id: str) -> Vm:
     """*machine* without the snapshot with this id; what stood on it stands on what is below."""
     gone = next((snapshot for snapshot in machine.snapshots if snapshot.id == id), None)
     if gone is None:

@@ -11,11 +11,11 @@ import trio
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.lock import DataDirectoryLock
-from novacron.orchestration.machines.host_shutdown import dependents, shut_down_guests
 from novacron.orchestration.requests import OfVm
-from novacron.vm.description import Machine, Move
+from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move, Vm
 from tests.orchestration.hosts import boot, create, state, until
 
 
@@ -40,7 +40,7 @@ def record_calls(monkeypatch, method, calls):
 
 def test_the_order_is_the_reverse_of_after_also_through_others_and_despite_cycles():
     after = {"db": [], "app": ["db", "gone"], "web": ["app"], "a": ["b", "db"], "b": ["a", "b"]}
-    machines = [Machine(id=name, name=name, memory_bytes=1, after=on) for name, on in after.items()]
+    machines = [Vm(id=name, name=name, memory_bytes=1, after=on) for name, on in after.items()]
     expected = {
         "db": {"app", "web", "a", "b"},
         "app": {"web"},
@@ -93,7 +93,7 @@ async def test_what_may_run_on_another_node_never_runs_here_again(host, monkeypa
         for machine in (leaving, unknown):
             await guests[machine.id].pause()
         move = Move(id="move", node="b", node_name="b", state="leaving")
-        await parts.inventory.keep(leaving.model_copy(update={"move": move}))
+        await parts.inventory.save(leaving.model_copy(update={"move": move}))
         await parts.inventory.drop(unknown.id)
     os.kill(guests[fenced.id].process.pid, signal.SIGSTOP)
     await until(lambda: processes.is_frozen(guests[fenced.id].process.pid))

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import trio
 
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.power import Power
-from novacron.orchestration.tasks.queue import Running, Tasks
-from novacron.vm.description import Disk, Machine
+from novacron.orchestration.tasks.queue import TaskContext, Tasks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import (
     Layer,
@@ -67,7 +67,7 @@ class Layers:
 
     # --- Putting on ------------------------------------------------------------------------------
 
-    async def above(self, machine: Machine, disks: Iterable[Disk]) -> list[Disk]:
+    async def above(self, machine: Vm, disks: Iterable[Disk]) -> list[Disk]:
         """*disks* with the names of files that can stand on theirs."""
         found = []
         for disk in disks:
@@ -78,7 +78,7 @@ class Layers:
             found.append(disk)
         return found
 
-    async def free_file(self, machine: Machine, pool: Pool, disk: str) -> str:
+    async def free_file(self, machine: Vm, pool: Pool, disk: str) -> str:
         """Where a new *disk* of the machine can lie."""
         file = volumes.first_file(machine.id, disk)
         taken = [layer.file for layer in await read_layers(pool, machine.id)]
@@ -91,7 +91,7 @@ class Layers:
                 pool = self._pools.get(disk.pool)
                 await volumes.new_layer(self._pools, pool, disk.file, above.file)
 
-    async def prepare(self, running: Running, machine: Machine) -> dict[Path, Path]:
+    async def prepare(self, running: TaskContext, machine: Vm) -> dict[Path, Path]:
         """Make an empty layer on each disk, and have it on record. Returns what
         :func:`live_layers.put_on` wants, for a machine that runs.
 
@@ -103,7 +103,7 @@ class Layers:
         await running.undo_with("merge_layers", id=machine.id, gone=made)
         await self.make(machine.disks, upper)
         current = self._inventory.machine(machine.id)
-        await self._inventory.keep(current.model_copy(update={"disks": tuple(upper)}))
+        await self._inventory.save(current.model_copy(update={"disks": tuple(upper)}))
         layers = {
             self._hypervisor.path(disk): self._hypervisor.path(above)
             for disk, above in zip(machine.disks, upper, strict=True)
@@ -115,19 +115,19 @@ class Layers:
 
     # --- Merging ---------------------------------------------------------------------------------
 
-    async def merge_later(self, machine: Machine, gone: Iterable[Layer]) -> None:
+    async def merge_later(self, machine: Vm, gone: Iterable[Layer]) -> None:
         """As a task of its own, once the one that holds *machine* has ended."""
         arguments = {"id": machine.id, "gone": [tuple(layer) for layer in gone]}
         await self._tasks.submit(
             "vm.merge", machine.name, arguments, holds=[machine.id], resumes=True
         )
 
-    async def _merge(self, running: Running) -> None:
+    async def _merge(self, running: TaskContext) -> None:
         await self.tidy(**running.task.arguments, running=running)
         await running.commit()
 
     async def tidy(
-        self, id: str, gone: Iterable[Sequence[str]] = (), running: Running | None = None
+        self, id: str, gone: Iterable[Sequence[str]] = (), running: TaskContext | None = None
     ) -> None:
         """Remove the layers *gone* (pool and file) with what they alone show, and merge all others that
         no disk and no snapshot names. Harmless when repeated; cut off at any point, every disk and
@@ -158,12 +158,12 @@ class Layers:
 
     async def _join(
         self,
-        machine: Machine,
+        machine: Vm,
         guest: Guest | None,
         merge: Merge,
         *,
         alone: bool,
-        running: Running | None,
+        running: TaskContext | None,
     ) -> None:
         """Merge a layer and the one above it, in the direction that copies less where there is a choice:
         only what a disk writes to (*alone*: nothing stands on it) can take another name."""
@@ -206,7 +206,7 @@ class Layers:
             one.model_copy(update={"file": file}) if one.id == disk.id else one
             for one in machine.disks
         )
-        await self._inventory.keep(machine.model_copy(update={"disks": disks}))
+        await self._inventory.save(machine.model_copy(update={"disks": disks}))
 
 
 async def _has_ended(guest: Guest) -> bool:

@@ -5,19 +5,19 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from novacron.orchestration.machines.blueprint import free_slot
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.layers import Layers
-from novacron.orchestration.machines.survival import check_survives
 from novacron.orchestration.references import find
 from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.blueprint import free_slot
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.survival import check_survives
 from novacron.text import readable
-from novacron.vm.description import Disk, Machine
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import hot_plug
 from novacron.vm.qemu.command_line import FIRST_DISK_SLOT
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import Layer
 from novacron.vm.storage.pools import Pools
@@ -71,7 +71,7 @@ class Disks:
             "vm.disk.add", machine, caller, name=wanted.name, pool=pool.name, size=size
         )
 
-    async def _add(self, running: Running) -> None:
+    async def _add(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         machine = self._inventory.machine(arguments["id"])
         _check_name(machine, arguments["name"])
@@ -127,7 +127,7 @@ class Disks:
             )
         return await self._submit("vm.disk.resize", machine, caller, disk=disk.id, size=size)
 
-    async def _resize(self, running: Running) -> None:
+    async def _resize(self, running: TaskContext) -> None:
         machine = self._inventory.machine(running.task.arguments["id"])
         disk = _by_id(machine, running.task.arguments["disk"])
         size = running.task.arguments["size"]
@@ -157,7 +157,7 @@ class Disks:
             )
         return await self._submit("vm.disk.remove", machine, caller, disk=disk.id)
 
-    async def _remove(self, running: Running) -> None:
+    async def _remove(self, running: TaskContext) -> None:
         machine = self._inventory.machine(running.task.arguments["id"])
         disk = _by_id(machine, running.task.arguments["disk"])
         guest = await self._layers.guest(machine.id)
@@ -177,7 +177,7 @@ class Disks:
 
     # --- What all of them do ---------------------------------------------------------------------
 
-    def _find(self, wanted: ResizeDisk | RemoveDisk) -> tuple[Machine, Disk]:
+    def _find(self, wanted: ResizeDisk | RemoveDisk) -> tuple[Vm, Disk]:
         machine = self._inventory.machine(wanted.vm)
         disk = find(
             wanted.disk,
@@ -188,7 +188,7 @@ class Disks:
         )
         return machine, disk
 
-    async def _submit(self, kind: str, machine: Machine, caller: str, **arguments: Any) -> Task:
+    async def _submit(self, kind: str, machine: Vm, caller: str, **arguments: Any) -> Task:
         return await self._tasks.submit(
             kind,
             machine.name,
@@ -199,7 +199,7 @@ class Disks:
         )
 
     async def _commit(
-        self, running: Running, machine: Machine, disk: Disk, *, plugged: bool
+        self, running: TaskContext, machine: Vm, disk: Disk, *, plugged: bool
     ) -> None:
         if plugged:
             # What QEMU was started with otherwise stays: the record may have been edited since.
@@ -210,18 +210,18 @@ class Disks:
                 machine.with_hardware(hardware.model_copy(update={"disks": now}))
             )
         result = {"id": machine.id, "name": machine.name, "disk": disk.name}
-        await running.commit(self._inventory.putting(machine), result=result)
-        self._inventory.kept(machine)
+        await running.commit(self._inventory.to_record(machine), result=result)
+        self._inventory.cache(machine)
 
 
-def _check_name(machine: Machine, name: str) -> None:
+def _check_name(machine: Vm, name: str) -> None:
     if any(disk.name.lower() == name.lower() for disk in machine.disks):
         raise VmConflictError(
             f"{machine.name} has a disk {name} already", remedy="choose another name"
         )
 
 
-def _by_id(machine: Machine, id: str) -> Disk:
+def _by_id(machine: Vm, id: str) -> Disk:
     for disk in machine.disks:
         if disk.id == id:
             return disk

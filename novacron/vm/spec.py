@@ -133,7 +133,7 @@ class Taken(Stored):
     """As of when its disks were, if it went on from a replica."""
 
 
-class Machine(Hardware):
+class Vm(Hardware):
     """A virtual machine as it is wanted. What it is doing is asked of its QEMU."""
 
     id: str = Field(default_factory=new_id)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from novacron.vm.description import Image, Machine
 from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pool
 
 
-def obstacle(machine: Machine, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
+def obstacle(machine: Vm, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
     """Why no other node could start *machine*; empty: one can. *images*: those known here, by id."""
     if machine.replicate_seconds:
         return ""
@@ -43,7 +43,7 @@ def unfenced(hypervisor: str) -> list[str]:
     return found
 
 
-def check_replicable(machine: Machine, pools: Iterable[Pool]) -> None:
+def check_replicable(machine: Vm, pools: Iterable[Pool]) -> None:
     """Raises VmConflictError: it is to have a replica, and has files in a shared pool."""
     used = {machine.pool} | {layer.pool for layer in needed(machine)}
     for pool in pools:
@@ -55,7 +55,7 @@ def check_replicable(machine: Machine, pools: Iterable[Pool]) -> None:
             )
 
 
-def check_survives(machine: Machine, images: Mapping[str, Image], pools: Sequence[Pool]) -> None:
+def check_survives(machine: Vm, images: Mapping[str, Image], pools: Sequence[Pool]) -> None:
     """Raises VmConflictError: it is to outlive its node, and could not."""
     check_replicable(machine, pools)
     if machine.on_node_loss == "restart" and (why := obstacle(machine, images, pools)):

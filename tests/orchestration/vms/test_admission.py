@@ -6,7 +6,7 @@ import pytest
 
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
-from novacron.orchestration.machines.admission import Admission
+from novacron.orchestration.vms.admission import Admission
 from novacron.vm.errors import VmConflictError
 
 

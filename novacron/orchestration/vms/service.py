@@ -11,18 +11,6 @@ from pathlib import Path
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.machines.admission import Admission, check_ports
-from novacron.orchestration.machines.archives import Archives
-from novacron.orchestration.machines.blueprint import describe
-from novacron.orchestration.machines.clones import Clones
-from novacron.orchestration.machines.cpu_model import checked_cpu_model
-from novacron.orchestration.machines.disks import Disks
-from novacron.orchestration.machines.inventory import Inventory
-from novacron.orchestration.machines.power import Power, check_here
-from novacron.orchestration.machines.provisioner import Provisioner
-from novacron.orchestration.machines.snapshots import Snapshots
-from novacron.orchestration.machines.survival import check_survives
-from novacron.orchestration.machines.views import details, summary
 from novacron.orchestration.requests import (
     CreateVm,
     DeleteVm,
@@ -33,10 +21,21 @@ from novacron.orchestration.requests import (
     RestartVm,
     StopVm,
 )
-from novacron.orchestration.tasks.queue import Running, Task, Tasks
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.archives import Archives
+from novacron.orchestration.vms.blueprint import describe
+from novacron.orchestration.vms.clones import Clones
+from novacron.orchestration.vms.cpu_model import checked_cpu_model
+from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power, check_here
+from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.snapshots import Snapshots
+from novacron.orchestration.vms.survival import check_survives
+from novacron.orchestration.vms.views import details, summary
 from novacron.units import MIB
 from novacron.unix_sockets import connect
-from novacron.vm.description import Machine
 from novacron.vm.errors import (
     VmConflictError,
     VmInvalidError,
@@ -47,6 +46,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import CONSOLE, CONSOLE_LOG, SCREEN
 from novacron.vm.qemu.guest import LONGEST_START_SECONDS, Guest
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
 START_DEADLINE = LONGEST_START_SECONDS + 120.0
@@ -90,11 +90,11 @@ class Machines:
         pools: Pools,
     ) -> None:
         self._node = {"node": node_name}
-        self.replica: Callable[[Machine], JsonObject | None] = lambda machine: None
+        self.replica: Callable[[Vm], JsonObject | None] = lambda machine: None
         """Where the replica of a machine is, and how old."""
-        self.exposed: Callable[[Machine], str] = lambda machine: ""
+        self.exposed: Callable[[Vm], str] = lambda machine: ""
         """Why no other node would start a machine now that is to survive this one."""
-        self.shared: Callable[[Machine], Awaitable[None]] = _at_once
+        self.shared: Callable[[Vm], Awaitable[None]] = _at_once
         """Returns once a change of such a machine survives this node too; raises VmUnavailableError."""
         self._inventory = inventory
         self._pools = pools
@@ -157,10 +157,10 @@ class Machines:
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
 
-    def _in_cluster(self, machine: Machine) -> JsonObject:
+    def _in_cluster(self, machine: Vm) -> JsonObject:
         return {**self._node, "exposed": self.exposed(machine), "replica": self.replica(machine)}
 
-    def _used(self, machine: Machine) -> dict[str, int]:
+    def _used(self, machine: Vm) -> dict[str, int]:
         found = {}
         for disk in machine.disks:
             try:
@@ -196,7 +196,7 @@ class Machines:
         self._admission.check_cordon(name)
         self._inventory.check_name(name)
 
-    def _check_apart(self, machine: Machine) -> None:
+    def _check_apart(self, machine: Vm) -> None:
         """Raises VmConflictError: it is to be on another node than one that is here."""
         for other in self._inventory.machines.values():
             if other.name in machine.away_from or machine.name in other.away_from:
@@ -249,13 +249,13 @@ class Machines:
         unbound = changes.get("on_node_loss") == "restart"
         if running and (unbound or changes.keys() - _AT_ONCE):
             changed = changed.model_copy(update={"restart_needed": True})
-        await self._inventory.keep(changed)
+        await self._inventory.save(changed)
         if "name" in changes:
             self._power.renamed(machine.id, changed.name)
         await self.shared(changed)
         return await self.view(machine.id)
 
-    def _published(self, machine: Machine, wanted: EditVm) -> tuple[object, ...]:
+    def _published(self, machine: Vm, wanted: EditVm) -> tuple[object, ...]:
         assert wanted.publish is not None
         ports = tuple(port.stored() for port in wanted.publish)
         return tuple(
@@ -294,7 +294,7 @@ class Machines:
         return await self.view(machine.id)
 
     async def _submit(
-        self, kind: str, machine: Machine, caller: str, deadline: float | None, **arguments: object
+        self, kind: str, machine: Vm, caller: str, deadline: float | None, **arguments: object
     ) -> Task:
         return await self._tasks.submit(
             kind,
@@ -307,7 +307,7 @@ class Machines:
             resumes=True,
         )
 
-    async def _start(self, running: Running) -> None:
+    async def _start(self, running: TaskContext) -> None:
         machine = self._inventory.machine(running.task.arguments["id"])
         if machine.id not in self._power.guests:
             self._power.restarts.pop(machine.id, None)
@@ -315,14 +315,14 @@ class Machines:
             await self._power.start(machine)
         await self._ended(running, machine, "running")
 
-    async def _stop(self, running: Running) -> None:
+    async def _stop(self, running: TaskContext) -> None:
         arguments = running.task.arguments
         machine = self._inventory.machine(arguments["id"])
         running.progress("waiting for the guest" if not arguments["force"] else "")
         await self._power.stop(machine, force=arguments["force"], within=arguments["within"])
         await self._ended(running, machine, "stopped")
 
-    async def _restart(self, running: Running) -> None:
+    async def _restart(self, running: TaskContext) -> None:
         machine = self._inventory.machine(running.task.arguments["id"])
         force = running.task.arguments["force"]
         running.progress("waiting for the guest" if not force else "")
@@ -330,14 +330,14 @@ class Machines:
         await self._power.start(machine)
         await self._ended(running, machine, "running")
 
-    async def _ended(self, running: Running, machine: Machine, wanted: str) -> None:
+    async def _ended(self, running: TaskContext, machine: Vm, wanted: str) -> None:
         changed = self._inventory.machine(machine.id).model_copy(update={"wanted": wanted})
         if changed.on_node_loss == "restart":
-            await self.shared(await self._inventory.keep(changed))
+            await self.shared(await self._inventory.save(changed))
         await running.commit(
-            self._inventory.putting(changed), result={"id": changed.id, "name": changed.name}
+            self._inventory.to_record(changed), result={"id": changed.id, "name": changed.name}
         )
-        self._inventory.kept(changed)
+        self._inventory.cache(changed)
 
     # --- Reaching the guest ----------------------------------------------------------------------
 
@@ -396,7 +396,7 @@ class Machines:
         _, guest = self._running(reference)
         return await guest.port(port)
 
-    def _running(self, reference: str) -> tuple[Machine, Guest]:
+    def _running(self, reference: str) -> tuple[Vm, Guest]:
         machine = self._inventory.machine(reference)
         guest = self._power.guests.get(machine.id)
         if guest is None:
@@ -405,7 +405,7 @@ class Machines:
             )
         return machine, guest
 
-    def _check_idle(self, machine: Machine) -> None:
+    def _check_idle(self, machine: Vm) -> None:
         if busy := self._tasks.busy(machine.id):
             raise VmConflictError(
                 f"cannot change {machine.name} now",
@@ -426,5 +426,5 @@ def _tail(path: Path, count: int) -> str:
         raise VmUnavailableError("cannot read the console's log", why=exc.strerror or "") from exc
 
 
-async def _at_once(machine: Machine) -> None:
+async def _at_once(machine: Vm) -> None:
     """Where no other node takes any."""

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import secrets
 
-from novacron.orchestration.machines.inventory import Inventory
 from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.text import readable
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
-from novacron.vm.description import Disk, Image, Machine, Nic, new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL, FIRST_DISK_SLOT, LAST_DISK_SLOT, SEED_SLOT
+from novacron.vm.spec import Disk, Image, Nic, Vm, new_id
 
 CDROM_UNIT = 1
 """The second channel of the IDE controller."""
 
 
-def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Machine:
+def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
     """The description of the machine that *wanted* asks for.
 
     Raises:
@@ -59,7 +59,7 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Machi
         )
     if image is not None or kernel is not None or wanted.ssh_keys or wanted.user_data:
         disks.append(_seed(wanted.pool, id))
-    return Machine(
+    return Vm(
         id=id,
         name=wanted.name,
         pool=wanted.pool,
@@ -103,7 +103,7 @@ def new_mac() -> str:
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 
-def free_slot(machine: Machine) -> int:
+def free_slot(machine: Vm) -> int:
     """Raises VmConflictError: it has as many disks as fit."""
     taken = {disk.slot for disk in machine.disks}
     for slot in range(FIRST_DISK_SLOT, LAST_DISK_SLOT + 1):

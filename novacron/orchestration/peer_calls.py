@@ -1,0 +1,72 @@
+"""Typed calls between nodes: each method is declared once, with its request and its response."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Generic, TypeVar
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from novacron.component import JsonObject
+from novacron.orchestration.peers import WITHIN, Peers
+from novacron.vm.errors import VmUnavailableError
+
+
+class PeerMessage(BaseModel):
+    """A request or a response. Nodes of two releases talk to each other: unknown fields are ignored, and a
+    field that is added has a default."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True, defer_build=True, populate_by_name=True)
+
+
+class Empty(PeerMessage):
+    """A message without fields."""
+
+
+Request = TypeVar("Request", bound=BaseModel)
+Response = TypeVar("Response", bound=BaseModel)
+Message = TypeVar("Message", bound=BaseModel)
+
+
+class PeerCall(Generic[Request, Response]):
+    def __init__(self, method: str, request: type[Request], response: type[Response]) -> None:
+        self.method = method
+        self._request = request
+        self._response = response
+
+    async def call(
+        self, peers: Peers, node: str, request: Request, *, timeout_seconds: float = WITHIN
+    ) -> Response:
+        """Call the node with this id.
+
+        Raises:
+          NetworkError: no response in time. The request may have been carried out.
+          UnknownRequestError: the node's release lacks this method.
+          VmError: the node refused, or its response is invalid.
+        """
+        body = await peers.ask(node, self.method, _encode(request), within=timeout_seconds)
+        return self._decode(self._response, body, "response")
+
+    def serve(self, peers: Peers, handler: Callable[[str, Request], Awaitable[Response]]) -> None:
+        """*handler* gets the id of the calling node and its request."""
+
+        async def serve_body(node: str, body: JsonObject) -> JsonObject:
+            return _encode(await handler(node, self._decode(self._request, body, "request")))
+
+        peers.answer(self.method, serve_body)
+
+    def _decode(self, model: type[Message], body: JsonObject, role: str) -> Message:
+        try:
+            return model.model_validate(body)
+        except ValidationError as exc:
+            first = exc.errors()[0]
+            field = ".".join(map(str, first["loc"])) or "message"
+            raise VmUnavailableError(
+                f"invalid {self.method} {role} from another node",
+                why=f"{field}: {first['msg']}",
+                remedy="run the same release on both nodes; `novacron doctor` compares them",
+            ) from exc
+
+
+def _encode(message: BaseModel) -> JsonObject:
+    return message.model_dump(mode="json", by_alias=True)
