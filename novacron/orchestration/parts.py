@@ -26,11 +26,13 @@ from novacron.orchestration.vms.agent import Agent
 from novacron.orchestration.vms.archives import Archives
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.lifetimes import Learner
 from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power_commands import PowerCommands
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.service import Machines
 from novacron.orchestration.vms.snapshots import Snapshots
@@ -91,7 +93,7 @@ class Parts:
         self.archives = Archives(
             self.inventory, self.pools, self.power, self.admission, self.tasks, self.snapshots
         )
-        self.machines = Machines(
+        self.machines: Machines = Machines(
             self.inventory,
             self.hypervisor,
             self.power,
@@ -102,6 +104,10 @@ class Parts:
             self.disks,
             self.clones,
             self.archives,
+            PowerCommands(
+                self.inventory, self.power, self.tasks, lambda vm: self.machines.shared(vm)
+            ),
+            GuestAccess(self.inventory, self.hypervisor, self.power),
             node_name,
             self.pools,
         )

@@ -78,6 +78,13 @@ class Power:
         machines = self._inventory.machines
         return [machines[id] for id in self.guests if id in machines and id not in self._only_disks]
 
+    def guest_of(self, vm: Vm) -> Guest:
+        """Raises VmConflictError: *vm* is not running."""
+        guest = self.guests.get(vm.id)
+        if guest is None:
+            raise VmConflictError(f"{vm.name} does not run", remedy=f"novacron vm start {vm.name}")
+        return guest
+
     # --- Starting --------------------------------------------------------------------------------
 
     async def find(self, nursery: trio.Nursery) -> None:

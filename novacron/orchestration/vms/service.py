@@ -1,12 +1,10 @@
-"""Operations on virtual machines: list, create, start, stop, edit, delete. Every request is checked
+"""Operations on virtual machines: list, create, edit, delete. Every request is checked
 whole before anything is made; what takes time, or has effects on disk, becomes a task."""
 
 from __future__ import annotations
 
 import time
-from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 
 import trio
 
@@ -15,44 +13,31 @@ from novacron.orchestration.requests import (
     CreateVm,
     DeleteVm,
     EditVm,
-    Execute,
     OfVm,
-    ReadLog,
-    RestartVm,
-    StopVm,
 )
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.queue import Task, Tasks
 from novacron.orchestration.vms.admission import Admission, check_ports
 from novacron.orchestration.vms.archives import Archives
 from novacron.orchestration.vms.blueprint import describe
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power, check_here
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power_commands import PowerCommands
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.survival import check_survives
 from novacron.orchestration.vms.views import details, summary
 from novacron.units import MIB
-from novacron.unix_sockets import connect
 from novacron.vm.errors import (
     VmConflictError,
-    VmInvalidError,
     VmNotFoundError,
-    VmUnavailableError,
 )
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.command_line import CONSOLE, CONSOLE_LOG, SCREEN
-from novacron.vm.qemu.guest import LONGEST_START_SECONDS, Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
-
-START_DEADLINE = LONGEST_START_SECONDS + 120.0
-"""Seconds for the task, with its time in the queue; more for a large guest."""
-"""Seconds that a start may take in all, its wait for its turn included."""
-
 
 _AT_ONCE = {
     "name",
@@ -86,6 +71,8 @@ class Machines:
         disks: Disks,
         clones: Clones,
         archives: Archives,
+        commands: PowerCommands,
+        access: GuestAccess,
         node_name: str,
         pools: Pools,
     ) -> None:
@@ -113,9 +100,15 @@ class Machines:
         self.remove_disk = disks.remove
         self.send = archives.send
         self.receive = archives.receive
-        tasks.handle("vm.start", self._start)
-        tasks.handle("vm.stop", self._stop)
-        tasks.handle("vm.restart", self._restart)
+        self._commands = commands
+        self.start = commands.start
+        self.stop = commands.stop
+        self.restart = commands.restart
+        self.execute = access.execute
+        self.log = access.log
+        self.console = access.console
+        self.screen = access.screen
+        self.port = access.port
 
     # --- Looking ---------------------------------------------------------------------------------
 
@@ -263,147 +256,13 @@ class Machines:
             for index, nic in enumerate(machine.nics)
         )
 
-    # --- Power -----------------------------------------------------------------------------------
+    async def pause(self, request: OfVm) -> JsonObject:
+        await self._commands.pause(request)
+        return await self.view(request.vm)
 
-    async def start(self, wanted: OfVm, caller: str) -> Task:
-        machine = self._inventory.machine(wanted.vm)
-        if machine.id in self._power.guests:
-            raise VmConflictError(f"{machine.name} runs already")
-        deadline = scaled_seconds(START_DEADLINE, machine.memory_bytes)
-        return await self._submit("vm.start", machine, caller, deadline)
-
-    async def stop(self, wanted: StopVm, caller: str) -> Task:
-        machine = self._inventory.machine(wanted.vm)
-        return await self._submit(
-            "vm.stop", machine, caller, None, force=wanted.force, within=wanted.timeout
-        )
-
-    async def restart(self, wanted: RestartVm, caller: str) -> Task:
-        machine = self._inventory.machine(wanted.vm)
-        return await self._submit("vm.restart", machine, caller, None, force=wanted.force)
-
-    async def pause(self, wanted: OfVm) -> JsonObject:
-        machine, guest = self._running(wanted.vm)
-        await guest.pause()
-        return await self.view(machine.id)
-
-    async def resume(self, wanted: OfVm) -> JsonObject:
-        machine, guest = self._running(wanted.vm)
-        check_here(machine)
-        await guest.resume()
-        return await self.view(machine.id)
-
-    async def _submit(
-        self, kind: str, machine: Vm, caller: str, deadline: float | None, **arguments: object
-    ) -> Task:
-        return await self._tasks.submit(
-            kind,
-            machine.name,
-            {"id": machine.id, **arguments},
-            caller=caller,
-            holds=[machine.id],
-            deadline=deadline,
-            # A node that went down meanwhile does it when it is back.
-            resumes=True,
-        )
-
-    async def _start(self, running: TaskContext) -> None:
-        machine = self._inventory.machine(running.task.arguments["id"])
-        if machine.id not in self._power.guests:
-            self._power.restarts.pop(machine.id, None)
-            self._power.last_exit.pop(machine.id, None)
-            await self._power.start(machine)
-        await self._ended(running, machine, "running")
-
-    async def _stop(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        machine = self._inventory.machine(arguments["id"])
-        running.progress("waiting for the guest" if not arguments["force"] else "")
-        await self._power.stop(machine, force=arguments["force"], within=arguments["within"])
-        await self._ended(running, machine, "stopped")
-
-    async def _restart(self, running: TaskContext) -> None:
-        machine = self._inventory.machine(running.task.arguments["id"])
-        force = running.task.arguments["force"]
-        running.progress("waiting for the guest" if not force else "")
-        await self._power.stop(machine, force=force, within=60.0)
-        await self._power.start(machine)
-        await self._ended(running, machine, "running")
-
-    async def _ended(self, running: TaskContext, machine: Vm, wanted: str) -> None:
-        changed = self._inventory.machine(machine.id).model_copy(update={"wanted": wanted})
-        if changed.on_node_loss == "restart":
-            await self.shared(await self._inventory.save(changed))
-        await running.commit(
-            self._inventory.to_record(changed), result={"id": changed.id, "name": changed.name}
-        )
-        self._inventory.cache(changed)
-
-    # --- Reaching the guest ----------------------------------------------------------------------
-
-    async def execute(self, wanted: Execute) -> JsonObject:
-        """Run a program in the guest."""
-        machine, guest = self._running(wanted.vm)
-        if guest.state == "paused":
-            raise VmConflictError(
-                f"{machine.name} is paused", remedy=f"novacron vm resume {machine.name}"
-            )
-        given, in_text = wanted.input, wanted.encoding == "text"
-        try:
-            data = given.encode() if in_text and given is not None else b64decode(given or "")
-        except ValueError as exc:
-            raise VmInvalidError(
-                f"cannot pass the input on to {machine.name}",
-                why="it is no base64",
-                remedy="encode it, or give it as text",
-            ) from exc
-        ended = await guest.agent.run(
-            wanted.command, None if given is None else data, wanted.timeout
-        )
-        outputs = {"stdout": ended.stdout, "stderr": ended.stderr}
-        return {
-            "exit_code": ended.exit_code,
-            "truncated": ended.truncated,
-            **{
-                name: said.decode(errors="replace") if in_text else b64encode(said).decode()
-                for name, said in outputs.items()
-            },
-        }
-
-    async def log(self, wanted: ReadLog) -> JsonObject:
-        """The end of what the serial console showed."""
-        machine = self._inventory.machine(wanted.vm)
-        path = self._hypervisor.directory(machine.id) / CONSOLE_LOG
-        return {"text": await trio.to_thread.run_sync(_tail, path, wanted.bytes)}
-
-    async def console(self, reference: str) -> trio.SocketStream:
-        """The serial console. QEMU has one client there at a time."""
-        _, guest = self._running(reference)
-        return await connect(guest.directory / CONSOLE)
-
-    async def screen(self, reference: str) -> trio.SocketStream:
-        """The screen, in VNC's protocol."""
-        machine, guest = self._running(reference)
-        if machine.display != "vnc":
-            raise VmConflictError(
-                f"{machine.name} has no screen",
-                remedy=f"novacron vm edit {machine.name} --display vnc, then restart it",
-            )
-        return await connect(guest.directory / SCREEN)
-
-    async def port(self, reference: str, port: int) -> trio.SocketStream:
-        """A TCP port of the guest."""
-        _, guest = self._running(reference)
-        return await guest.port(port)
-
-    def _running(self, reference: str) -> tuple[Vm, Guest]:
-        machine = self._inventory.machine(reference)
-        guest = self._power.guests.get(machine.id)
-        if guest is None:
-            raise VmConflictError(
-                f"{machine.name} does not run", remedy=f"novacron vm start {machine.name}"
-            )
-        return machine, guest
+    async def resume(self, request: OfVm) -> JsonObject:
+        await self._commands.resume(request)
+        return await self.view(request.vm)
 
     def _check_idle(self, machine: Vm) -> None:
         if busy := self._tasks.busy(machine.id):
@@ -412,18 +271,6 @@ class Machines:
                 why=f"a task works on it ({busy})",
                 remedy="wait for it, or cancel it: novacron task list",
             )
-
-
-def _tail(path: Path, count: int) -> str:
-    try:
-        with path.open("rb") as file:
-            size = file.seek(0, 2)
-            file.seek(max(0, size - count))
-            return file.read(count).decode(errors="replace")
-    except FileNotFoundError:
-        return ""
-    except OSError as exc:
-        raise VmUnavailableError("cannot read the console's log", why=exc.strerror or "") from exc
 
 
 async def _at_once(machine: Vm) -> None:
