@@ -42,11 +42,11 @@ if TYPE_CHECKING:
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
     from novacron.orchestration.metrics.usage import Usage
-    from novacron.orchestration.migration.drains import Drains
     from novacron.orchestration.migration.source import MigrationSource
     from novacron.orchestration.parts import Parts
     from novacron.orchestration.peers import Peers
     from novacron.orchestration.replication.replicas import Replicas
+    from novacron.orchestration.scheduler.drains import Drains
     from novacron.orchestration.scheduler.rebalancer import Rebalancer
     from novacron.orchestration.scheduler.service import Scheduler
     from novacron.orchestration.tasks.queue import Tasks
@@ -158,10 +158,10 @@ class Orchestration(Announcer, ObservableComponent):
                 self._node.warn(str(problem))
                 log.warning("%s", problem)
             nursery.start_soon(self.failover.run)
-            await parts.agent.run(nursery)
+            await parts.agent.run(nursery, self.failover.before_task)
             nursery.start_soon(self.drains.after_start)
             nursery.start_soon(parts.usage.run)
-            nursery.start_soon(parts.watch_troubles)
+            nursery.start_soon(parts.troubles.run)
             nursery.start_soon(parts.indexer.run)
             nursery.start_soon(self.neighbours.run)
             nursery.start_soon(self._gossip)
@@ -178,9 +178,8 @@ class Orchestration(Announcer, ObservableComponent):
 
         own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
-        parts = Parts(self._vm_settings, self._settings, self._data, self.peers, own.name)
+        parts = Parts(self._vm_settings, self._settings, self._data, self.peers, own.name, self._ml)
         self.learner = parts.learner
-        self.learner.ml = self._ml
         swarm = Swarm(
             own,
             parts,

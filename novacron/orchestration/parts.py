@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any
 
 import trio
@@ -13,13 +12,17 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
+from novacron.ml.component import Ml
 from novacron.orchestration.events import Events
-from novacron.orchestration.metrics import troubles
+from novacron.orchestration.failover.fence import ClusterFence
+from novacron.orchestration.metrics.troubles import TroubleMetrics
 from novacron.orchestration.metrics.usage import Usage
 from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
+from novacron.orchestration.replication.replica_index import ReplicaIndex
+from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.agent import Agent
@@ -49,17 +52,27 @@ class Parts:
         data: DataDirectory,
         peers: Peers,
         node_name: str,
+        ml: Ml | None = None,
     ) -> None:
         self.records = HostRecords(data.root / "vm" / "state.db", data)
         self.events = Events()
         self.pools = Pools(vm_settings, data)
         self.inventory = Inventory(self.records, self.events.publish)
         self.tasks = Tasks(self.records, self.events, settings)
-        self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes)
+        self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes, ml)
+        self.replica_index = ReplicaIndex(self.records)
+        self.replication_status = ReplicationStatus(self.records)
+        self.fence = ClusterFence(self.records, self.inventory, self.pools, self.replication_status)
         self.admission = Admission(vm_settings, self.records)
         self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._changed)
         self.power = Power(
-            self.inventory, self.hypervisor, self.admission, self.events, settings, self.tasks.busy
+            self.inventory,
+            self.hypervisor,
+            self.admission,
+            self.events,
+            settings,
+            self.tasks.busy,
+            self.fence,
         )
         self.provisioner = Provisioner(
             self.inventory,
@@ -104,14 +117,13 @@ class Parts:
             self.disks,
             self.clones,
             self.archives,
-            PowerCommands(
-                self.inventory, self.power, self.tasks, lambda vm: self.machines.shared(vm)
-            ),
+            PowerCommands(self.inventory, self.power, self.tasks, self.fence),
             GuestAccess(self.inventory, self.hypervisor, self.power),
             node_name,
             self.pools,
+            self.fence,
         )
-        self.images = Images(self.inventory, self.pools, self.tasks)
+        self.images = Images(self.inventory, self.pools, self.tasks, self.replica_index.users)
         self.migration = MigrationSource(
             self.inventory,
             self.pools,
@@ -136,7 +148,9 @@ class Parts:
         )
         self.indexer = ImageIndexer(self.inventory, self.pools, peers)
         self.usage = Usage(self.power, data.root / "vm" / "usage")
-        self.watch_troubles = partial(troubles.watch, self)
+        self.troubles = TroubleMetrics(
+            self.events, self.pools, self.inventory, self.tasks, self.power, self.fence
+        )
         self.agent = Agent(
             self.inventory,
             self.hypervisor,
@@ -145,6 +159,7 @@ class Parts:
             self.tasks,
             self.records,
             settings,
+            self.fence,
         )
 
     def _changed(self, guest: Guest) -> None:
@@ -159,6 +174,9 @@ class Parts:
         await self.inventory.open()
         await self.tasks.open()
         await self.admission.open()
+        await self.replica_index.open()
+        await self.replication_status.open()
+        await self.fence.open()
         return notices
 
     async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:

@@ -9,15 +9,18 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
+from novacron.orchestration.failover.hosted import HostedMachines
 from novacron.orchestration.failover.service import FailoverService
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.migration.drains import Drains
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.replicas import Replicas
 from novacron.orchestration.replication.service import Replication
+from novacron.orchestration.scheduler.drains import Drains
+from novacron.orchestration.scheduler.image_fetcher import ImageFetcher
 from novacron.orchestration.scheduler.rebalancer import Rebalancer
 from novacron.orchestration.scheduler.service import Scheduler
 
@@ -49,19 +52,116 @@ class Swarm:
         self._events = parts.events
         self._state = state
         self._company = company
-        self.host = OwnHost(own, parts, peers, settings.labels, mode)
+        self.host = OwnHost(
+            own,
+            parts.events,
+            parts.pools,
+            parts.inventory,
+            parts.admission,
+            parts.hypervisor,
+            parts.power,
+            parts.machines,
+            peers,
+            settings.labels,
+            mode,
+        )
         self.neighbours = Neighbours(own, peers, self._tell)
         self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks)
-        known = (self.host, self.neighbours, self.forwarder)
-        self.scheduler = Scheduler(parts, *known, peers, settings.fill_to)
-        self.rebalancer = Rebalancer(parts, *known, settings.fill_to)
-        self.drains = Drains(parts, self.host, self.neighbours, peers, settings)
-        self.replication = Replication(
-            parts, self.host, self.neighbours, peers, self.scheduler.fetcher
+        fetcher = ImageFetcher(
+            parts.inventory, parts.pools, parts.images, parts.tasks, self.neighbours, peers
         )
-        self.replicas = Replicas(parts, self.replication.replica_store)
+        self.scheduler = Scheduler(
+            parts.inventory,
+            parts.tasks,
+            parts.learner,
+            parts.hypervisor,
+            parts.power,
+            parts.machines,
+            self.host,
+            self.neighbours,
+            self.forwarder,
+            peers,
+            fetcher,
+            settings.fill_to,
+        )
+        self.rebalancer = Rebalancer(
+            parts.tasks,
+            parts.machines,
+            parts.migration,
+            self.host,
+            self.neighbours,
+            self.forwarder,
+            settings.fill_to,
+        )
+        self.drains = Drains(
+            parts.inventory,
+            parts.tasks,
+            parts.learner,
+            parts.admission,
+            parts.power,
+            parts.migration,
+            self.host,
+            self.neighbours,
+            peers,
+            settings,
+        )
+        replica_store = ReplicaStore(
+            parts.records,
+            parts.pools,
+            parts.inventory,
+            parts.provisioner,
+            peers,
+            fetcher,
+            parts.replica_index,
+        )
+        self.replication = Replication(
+            parts.events,
+            parts.pools,
+            parts.inventory,
+            parts.tasks,
+            parts.hypervisor,
+            parts.power,
+            parts.fence,
+            self.host,
+            self.neighbours,
+            peers,
+            replica_store,
+            parts.replication_status,
+        )
+        self.replicas = Replicas(
+            parts.pools,
+            parts.inventory,
+            parts.tasks,
+            parts.provisioner,
+            parts.machines,
+            replica_store,
+        )
+        hosted = HostedMachines(
+            parts.records,
+            parts.events,
+            parts.pools,
+            parts.inventory,
+            parts.tasks,
+            parts.admission,
+            parts.hypervisor,
+            parts.power,
+            parts.provisioner,
+            parts.machines,
+            parts.fence,
+            self.host,
+            self.neighbours,
+            self.replication,
+            settings,
+        )
         self.failover = FailoverService(
-            parts, self.host, self.neighbours, self.replication, settings, state, company
+            parts.events,
+            parts.inventory,
+            parts.fence,
+            hosted,
+            self.neighbours,
+            self.replication,
+            state,
+            company,
         )
 
     async def gossip(self) -> None:

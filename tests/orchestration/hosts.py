@@ -55,7 +55,7 @@ class Host:
             await parts.find(nursery)
             opened.set()
             nursery.start_soon(parts.swarm.failover.run)
-            await parts.agent.run(nursery)
+            await parts.agent.run(nursery, parts.swarm.failover.before_task)
             nursery.start_soon(parts.drains.after_start)
             try:
                 yield parts

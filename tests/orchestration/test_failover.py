@@ -97,7 +97,7 @@ async def sharing(new_data_directory, tmp_path, etcd):
             first = nodes[0].parts
             await create(first, "web", pool="team", on_node_loss="restart", start=True)
             machine = first.inventory.machine("web")
-            await until(lambda: not first.machines.exposed(machine), "sharing it")
+            await until(lambda: not first.fence.exposed(machine), "sharing it")
             yield nodes, nursery
             nursery.cancel_scope.cancel()
     finally:

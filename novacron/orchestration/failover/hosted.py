@@ -11,23 +11,29 @@ from typing import Final
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.database.host_records import Change, Put, Remove
+from novacron.database.host_records import Change, HostRecords
 from novacron.errors import NovaCronError
+from novacron.orchestration.events import Events
+from novacron.orchestration.failover.fence import ClusterFence, mark_record
 from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.scheduler.candidates import fleet, host_of, host_of_neighbour, need_of
-from novacron.orchestration.vms.admission import check_ports
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.service import Machines
 from novacron.orchestration.vms.survival import obstacle
 from novacron.placement.hosts import disk
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Image, Stored, Taken, Vm
+from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.failover")
 
-MARK: Final = "shared_vm"
-"""The kind of the records that name machines which other nodes may take."""
 POWER: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
 """Tasks that change nothing of what a machine is."""
 GONE: Final = 5.0
@@ -35,10 +41,6 @@ GONE: Final = 5.0
 STANDS_STILL: Final = (
     "this node does not reach the state that the cluster shares, and another may run it by now"
 )
-
-
-class _Mark(Stored):
-    id: str
 
 
 class _Description(Stored):
@@ -53,29 +55,41 @@ class _Description(Stored):
 class HostedMachines:
     def __init__(
         self,
-        parts: Parts,
+        records: HostRecords,
+        events: Events,
+        pools: Pools,
+        inventory: Inventory,
+        tasks: Tasks,
+        admission: Admission,
+        hypervisor: Hypervisor,
+        power: Power,
+        provisioner: Provisioner,
+        machines: Machines,
+        fence: ClusterFence,
         own: OwnHost,
         neighbours: Neighbours,
         replication: Replication,
         settings: OrchestrationSettings,
     ) -> None:
-        self._parts = parts
-        self._inventory = parts.inventory
-        self._power = parts.power
+        self._records = records
+        self._events = events
+        self._pools = pools
+        self._tasks = tasks
+        self._admission = admission
+        self._hypervisor = hypervisor
+        self._provisioner = provisioner
+        self._machines = machines
+        self._fence = fence
+        self._inventory = inventory
+        self._power = power
         self._own = own
         self._neighbours = neighbours
         self._replication = replication
         self._promoting: set[str] = set()
         self._fill_to = settings.fill_to
-        self._marked: set[str] = set()
         self._noticed: dict[str, str] = {}
         """Nodes that do not beat, and what is made of that."""
         self._starts = trio.CapacityLimiter(settings.parallel_starts)
-
-    async def open(self) -> None:
-        """Raises DatabaseError."""
-        marks = await self._parts.records.load(MARK)
-        self._marked = {_Mark.model_validate_json(body).id for body in marks}
 
     # --- As they are -------------------------------------------------------------------------------
 
@@ -83,13 +97,13 @@ class HostedMachines:
         return self._inventory.machines.keys()
 
     def marked(self) -> Collection[str]:
-        return self._marked
+        return self._fence.marked
 
     def runs(self, id: str) -> bool:
         return id in self._power.guests
 
     def busy(self, id: str) -> bool:
-        kind = self._parts.tasks.busy(id)
+        kind = self._tasks.busy(id)
         return (bool(kind) and kind not in POWER) or id in self._promoting
 
     def description(self, id: str) -> bytes | None:
@@ -108,23 +122,21 @@ class HostedMachines:
         return described.model_dump_json().encode()
 
     def obstacle(self, machine: Vm) -> str:
-        return obstacle(machine, self._inventory.images, self._parts.pools.all())
+        return obstacle(machine, self._inventory.images, self._pools.all())
 
     # --- Marks -------------------------------------------------------------------------------------
 
     async def mark(self, id: str) -> None:
-        await self._parts.records.apply(_mark(id))
-        self._marked.add(id)
+        await self._fence.mark(id)
 
     async def unmark(self, id: str) -> None:
-        await self._parts.records.apply(Remove(MARK, id))
-        self._marked.discard(id)
+        await self._fence.unmark(id)
 
     # --- Running and not ---------------------------------------------------------------------------
 
     async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
         running = [id for id in ids if self.runs(id)]
-        return await self._parts.hypervisor.watch(running, until) if running else ()
+        return await self._hypervisor.watch(running, until) if running else ()
 
     def noticed(self, lost: Collection[str], doubtful: Collection[str]) -> None:
         names = {one.node.id: one.node.name for one in self._neighbours.known()}
@@ -134,7 +146,7 @@ class HostedMachines:
             if state == self._noticed.get(node):
                 continue
             name = names.get(node, node[:8])
-            self._parts.events.publish("node", node, name, state=state)
+            self._events.publish("node", node, name, state=state)
             if state == "lost":
                 log.warning("a node is lost: its machines start on others", extra={"peer": name})
             elif state == "back":
@@ -149,7 +161,7 @@ class HostedMachines:
         self._noticed = now
 
     def paused(self, *, away: bool) -> None:
-        for id in self._marked & self._power.guests.keys():
+        for id in self._fence.marked & self._power.guests.keys():
             guest = self._power.guests[id]
             guest.hold(STANDS_STILL if away else "")
             if away:
@@ -193,8 +205,8 @@ class HostedMachines:
                 replica_at=replica_at,
             )
         machine = machine.model_copy(update=update)
-        await self._parts.records.apply(*changes, self._inventory.to_record(machine), _mark(id))
-        self._marked.add(id)
+        await self._records.apply(*changes, self._inventory.to_record(machine), mark_record(id))
+        self._fence.marked.add(id)
         self._inventory.cache(machine)
         if machine.taken is not None and lost:
             log.warning(
@@ -231,7 +243,7 @@ class HostedMachines:
             )
             return
         if machine.taken is not None:
-            self._parts.events.publish(
+            self._events.publish(
                 "vm", id, machine.name, state="running", taken_from=machine.taken.node_name
             )
             log.warning(
@@ -255,7 +267,7 @@ class HostedMachines:
             with trio.move_on_after(GONE):
                 await guest.settled.wait()
         await self.unmark(id)
-        directory = self._parts.hypervisor.directory(id)
+        directory = self._hypervisor.directory(id)
         await trio.to_thread.run_sync(lambda: shutil.rmtree(directory, ignore_errors=True))
         if machine is not None:
             log.warning("a machine is given up: another node has it", extra={"vm": machine.name})
@@ -268,7 +280,7 @@ class HostedMachines:
         neighbours = await self._neighbours.look(SHORT_PATIENCE)
         own = await self._own.status()
         hosts = [
-            host_of(own, self._parts.machines.list()),
+            host_of(own, self._machines.list()),
             *(host_of_neighbour(one) for one in neighbours if one.node.id not in lost),
         ]
         decided = await fleet(hosts, self._fill_to)
@@ -291,7 +303,7 @@ class HostedMachines:
                 found[id] = decision.excluded.get(own.id, "another node is better for it")
                 continue
             try:
-                self._parts.admission.check_cordon(machine.name)
+                self._admission.check_cordon(machine.name)
                 await self._check(machine, runs=runs)
             except NovaCronError as exc:
                 found[id] = str(exc)
@@ -314,17 +326,13 @@ class HostedMachines:
     async def _check(self, machine: Vm, *, runs: bool) -> None:
         """Raises NovaCronError: it cannot be here."""
         self._inventory.check_name(machine.name)
-        await self._parts.provisioner.check(machine)
-        if why := obstacle(machine, {}, self._parts.pools.all()):
+        await self._provisioner.check(machine)
+        if why := obstacle(machine, {}, self._pools.all()):
             raise VmUnavailableError(f"{machine.name} cannot run here", why=why)
         if runs:
-            self._parts.admission.check_room(machine, self._power.running())
+            self._admission.check_room(machine, self._power.running())
             await check_ports(machine, self._power.running())
 
 
 def _pools(machine: Vm) -> Sequence[str]:
     return sorted({disk.pool for disk in machine.disks} | {machine.pool})
-
-
-def _mark(id: str) -> Put:
-    return Put(MARK, id, None, _Mark(id=id).model_dump_json())

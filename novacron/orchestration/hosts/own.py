@@ -13,6 +13,7 @@ from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.network import fastest_bps, interfaces
 from novacron.errors import NovaCronError
+from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.neighbours import is_meant
 from novacron.orchestration.hosts.status import (
     HeldImage,
@@ -21,9 +22,13 @@ from novacron.orchestration.hosts.status import (
     Processor,
     processor,
 )
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
-from novacron.vm.storage.pools import Pool
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.service import Machines
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.storage.pools import Pool, Pools
 
 POOL_PATIENCE: Final = 0.2
 """Seconds for a pool to say how full it is; past it what it said last is told. A network file system
@@ -40,13 +45,25 @@ class OwnHost:
     def __init__(
         self,
         node: Node,
-        parts: Parts,
+        events: Events,
+        pools: Pools,
+        inventory: Inventory,
+        admission: Admission,
+        hypervisor: Hypervisor,
+        power: Power,
+        machines: Machines,
         peers: Peers,
         labels: Mapping[str, str],
         mode: Callable[[], str],
     ) -> None:
         self._node = node
-        self._parts = parts
+        self._events = events
+        self._pools = pools
+        self._inventory = inventory
+        self._admission = admission
+        self._hypervisor = hypervisor
+        self._power = power
+        self._machines = machines
         self._peers = peers
         self._labels = dict(labels)
         self._mode = mode
@@ -57,24 +74,23 @@ class OwnHost:
     async def tell(self, asked: JsonObject) -> JsonObject:
         """Answer another node's question; see
         :meth:`~novacron.orchestration.hosts.neighbours.Neighbours.look`."""
-        machines = self._parts.machines.list
+        machines = self._machines.list
         if "find" in asked:
             return {"vms": [vm for vm in machines() if is_meant(str(asked["find"]), vm)]}
-        number = self._parts.events.number
+        number = self._events.number
         told: JsonObject = {"host": (await self.status()).to_wire(), "number": number}
         if asked.get("number") != number:
             told["vms"] = list(machines())
         return told
 
     async def status(self) -> HostStatus:
-        parts = self._parts
         if self._processor is None:
             self._processor = processor(await trio.to_thread.run_sync(_CPUINFO.read_text))
             found = await trio.to_thread.run_sync(interfaces, Host())
             self._network_bps = fastest_bps(found) or 0
         with trio.move_on_after(POOL_PATIENCE):
             async with trio.open_nursery() as nursery:
-                for pool in parts.pools.all():
+                for pool in self._pools.all():
                     nursery.start_soon(self._measure, pool)
         return HostStatus(
             id=self._node.id,
@@ -84,29 +100,29 @@ class OwnHost:
             architecture=self._processor.architecture,
             cpu_model=self._processor.model,
             cpu_features=self._processor.features,
-            accelerator=parts.hypervisor.accelerator_name,
+            accelerator=self._hypervisor.accelerator_name,
             # Hundreds of details of nested virtualization would only swell every report.
             kvm_features=sorted(
-                name for name in parts.hypervisor.cpu.host_features if not name.startswith("vmx-")
+                name for name in self._hypervisor.cpu.host_features if not name.startswith("vmx-")
             ),
-            machine_types=parts.hypervisor.last_qemu.machine_types
-            if parts.hypervisor.last_qemu
+            machine_types=self._hypervisor.last_qemu.machine_types
+            if self._hypervisor.last_qemu
             else (),
-            has_qemu=not parts.hypervisor.qemu_missing,
+            has_qemu=not self._hypervisor.qemu_missing,
             network_bps=self._network_bps,
             labels=self._labels,
             mode=self._mode(),
             images=[
                 HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
-                for image in parts.inventory.images.values()
+                for image in self._inventory.images.values()
             ],
             sees=self._peers.sees(),
-            **parts.admission.view(parts.power.running()),
+            **self._admission.view(self._power.running()),
         )
 
     async def _measure(self, pool: Pool) -> None:
         try:
-            space = await self._parts.pools.space(pool)
+            space = await self._pools.space(pool)
         except NovaCronError:
             self._spaces.pop(pool.name, None)
         else:

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
+from novacron.orchestration.events import Events
 from novacron.orchestration.metrics.usage import INTERVAL
-
-if TYPE_CHECKING:
-    from novacron.orchestration.parts import Parts
-    from novacron.vm.storage.pools import Pool
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.vm.storage.pools import Pool, Pools
 
 CALM = 1.0
 """Least seconds between two looks at all machines."""
@@ -43,40 +44,55 @@ _size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("poo
 _free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
 
 
-async def watch(parts: Parts) -> None:
-    async with trio.open_nursery() as nursery:
-        for pool in parts.pools.all():
-            nursery.start_soon(_measure, parts, pool)
+class TroubleMetrics:
+    def __init__(
+        self,
+        events: Events,
+        pools: Pools,
+        inventory: Inventory,
+        tasks: Tasks,
+        power: Power,
+        fence: Fence,
+    ) -> None:
+        self._events = events
+        self._pools = pools
+        self._inventory = inventory
+        self._tasks = tasks
+        self._power = power
+        self._fence = fence
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            for pool in self._pools.all():
+                nursery.start_soon(self._measure, pool)
+            while True:
+                position = self._events.number - 1
+                self._update()
+                await self._events.read(position, INTERVAL, "vm")
+                await trio.sleep(CALM)
+
+    def _update(self) -> None:
+        for gauge in (_down, _crashed, _taken, _copied, _interval):
+            gauge.values.clear()
+        busy = self._tasks.all_busy()
+        for id, machine in self._inventory.machines.items():
+            name, guest = machine.name, self._power.guests.get(id)
+            # One that its operator has paused gives no reason.
+            halted = guest is None or (guest.state != "running" and guest.why)
+            if machine.wanted == "running" and halted and id not in busy:
+                _down.set(1, name)
+            if id in self._power.crashed_at:
+                _crashed.set(self._power.crashed_at[id], name)
+            if machine.taken is not None:
+                _taken.set(machine.taken.at, name)
+            if replica := self._fence.replica(machine):
+                _copied.set(replica["copied_at"] or 0, name)
+                _interval.set(machine.replicate_seconds, name)
+
+    async def _measure(self, pool: Pool) -> None:
         while True:
-            position = parts.events.number - 1
-            _look(parts)
-            await parts.events.read(position, INTERVAL, "vm")
-            await trio.sleep(CALM)
-
-
-def _look(parts: Parts) -> None:
-    for gauge in (_down, _crashed, _taken, _copied, _interval):
-        gauge.values.clear()
-    busy = parts.tasks.all_busy()
-    for id, machine in parts.inventory.machines.items():
-        name, guest = machine.name, parts.power.guests.get(id)
-        # One that its operator has paused gives no reason.
-        halted = guest is None or (guest.state != "running" and guest.why)
-        if machine.wanted == "running" and halted and id not in busy:
-            _down.set(1, name)
-        if id in parts.power.crashed_at:
-            _crashed.set(parts.power.crashed_at[id], name)
-        if machine.taken is not None:
-            _taken.set(machine.taken.at, name)
-        if replica := parts.machines.replica(machine):
-            _copied.set(replica["copied_at"] or 0, name)
-            _interval.set(machine.replicate_seconds, name)
-
-
-async def _measure(parts: Parts, pool: Pool) -> None:
-    while True:
-        with contextlib.suppress(NovaCronError):
-            space = await parts.pools.space(pool)
-            _size.set(space.size_bytes, pool.name)
-            _free.set(space.free_bytes, pool.name)
-        await trio.sleep(INTERVAL)
+            with contextlib.suppress(NovaCronError):
+                space = await self._pools.space(pool)
+                _size.set(space.size_bytes, pool.name)
+                _free.set(space.free_bytes, pool.name)
+            await trio.sleep(INTERVAL)

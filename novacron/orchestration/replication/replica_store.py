@@ -12,88 +12,66 @@ from base64 import b64decode
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import trio
 
 from novacron.component import JsonObject
-from novacron.database.host_records import Put, Remove
+from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.durable import write_durably
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.status import HeldImage
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import blocks, files
+from novacron.orchestration.replication.replica_index import KIND, Replica, ReplicaIndex, Round
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.live.point_in_time import written
-from novacron.vm.spec import NAME_PATTERN, Disk, Image, Stored, Vm
+from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import nbd, volumes
 from novacron.vm.storage.images import image_file
-from novacron.vm.storage.pools import LOCAL, publish
+from novacron.vm.storage.pools import LOCAL, Pools, publish
 
 log = logging.getLogger("novacron.replication")
 
-KIND: Final = "replica"
 BEGIN, FIND, DROP = "replica.begin", "replica.find", "replica.drop"
 
 
-class Round(Stored):
-    """The contents of a replica, apart from its disks."""
-
-    moment: str
-    """Names what the disks held."""
-    at: float
-    """Seconds since the epoch, by the clock of the machine's node."""
-    node_name: str
-    machine: Vm
-    images: tuple[Image, ...] = ()
-    """Kernel, initrd and medium. Disks come with all that they show of theirs."""
-    variables: str = ""
-    """The UEFI variables: deflated, in base64."""
-
-
-class _Replica(Stored):
-    id: str
-    owner: str
-    """Id of the node that began a round last, which alone may have it removed."""
-    round: Round | None = None
-    """The last whole one, with the pools of this node."""
-    folded: bool = True
-
-
 class ReplicaStore:
-    def __init__(self, parts: Parts, peers: Peers, fetcher: ImageFetcher) -> None:
-        self._parts = parts
-        self._pools = parts.pools
+    def __init__(
+        self,
+        records: HostRecords,
+        pools: Pools,
+        inventory: Inventory,
+        provisioner: Provisioner,
+        peers: Peers,
+        fetcher: ImageFetcher,
+        index: ReplicaIndex,
+    ) -> None:
+        self._records = records
+        self._inventory = inventory
+        self._provisioner = provisioner
+        self._pools = pools
         self._peers = peers
         self._fetcher = fetcher
-        self._replicas: dict[str, _Replica] = {}
+        self._index = index
+        self._replicas = index.by_vm
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._coming: dict[str, tuple[str, trio.CancelScope]] = {}
         """The service of the round that is expected or under way, and what cuts it."""
         self._failures: dict[str, str] = {}
 
-    async def open(self) -> None:
-        """Raises DatabaseError."""
-        for body in await self._parts.records.load(KIND):
-            replica = _Replica.model_validate_json(body)
-            self._replicas[replica.id] = replica
-        self._parts.inventory.other_users = self._users
+    def serve(self) -> None:
+        """Take requests from now on: the index has been read."""
         self._peers.answer(BEGIN, self._begin)
         self._peers.answer(FIND, self._find)
         self._peers.answer(DROP, self._drop)
 
     def rounds(self) -> list[Round]:
         """The last whole one of each replica."""
-        return [one.round for one in self._replicas.values() if one.round is not None]
-
-    def _users(self, image: Image) -> list[str]:
-        return [
-            f"the replica of {one.machine.name}"
-            for one in self.rounds()
-            if any(needed.sha256 == image.sha256 for needed in one.images)
-        ]
+        return self._index.rounds()
 
     # --- What the machine's node asks for ----------------------------------------------------------
 
@@ -104,7 +82,7 @@ class ReplicaStore:
         for disk in disks:
             await self._check_room(disk)
         async with self._turn(id):
-            if id in self._parts.inventory.machines:
+            if id in self._inventory.machines:
                 raise VmConflictError(
                     f"this node takes no replica of {round.machine.name}",
                     why="it has the machine itself",
@@ -112,7 +90,7 @@ class ReplicaStore:
                 )
             self._failures.pop(id, None)
             last = await self._folded(id)
-            await self._keep(_Replica(id=id, owner=node, round=last))
+            await self._keep(Replica(id=id, owner=node, round=last))
             known = [disk.id for disk in disks if last and await self._has(last, disk)]
             service, scope = f"vm.replica.{secrets.token_hex(16)}", trio.CancelScope()
             self._coming[id] = service, scope
@@ -184,7 +162,7 @@ class ReplicaStore:
                 if scope.cancelled_caught:
                     return
                 self._cut(id)
-                await self._keep(_Replica(id=id, owner=node, round=round, folded=False))
+                await self._keep(Replica(id=id, owner=node, round=round, folded=False))
                 with contextlib.suppress(trio.BrokenResourceError):
                     await blocks.confirm(stream)
                 await self._folded(id)
@@ -234,11 +212,11 @@ class ReplicaStore:
             await self._keep(replica.model_copy(update={"folded": True}))
         return replica.round
 
-    async def _keep(self, replica: _Replica) -> None:
+    async def _keep(self, replica: Replica) -> None:
         if self._replicas.get(replica.id) != replica:
             with trio.CancelScope(shield=True):
                 put = Put(KIND, replica.id, None, replica.model_dump_json())
-                await self._parts.records.apply(put)
+                await self._records.apply(put)
             self._replicas[replica.id] = replica
 
     async def remove(self, id: str) -> None:
@@ -247,9 +225,9 @@ class ReplicaStore:
             return
         async with self._turn(id):
             if replica := self._replicas.get(id):
-                await self._keep(_Replica(id=id, owner=replica.owner))
+                await self._keep(Replica(id=id, owner=replica.owner))
                 await files.remove(self._pools, id)
-                await self._parts.records.apply(Remove(KIND, id))
+                await self._records.apply(Remove(KIND, id))
                 del self._replicas[id]
                 self._failures.pop(id, None)
 
@@ -297,7 +275,7 @@ class ReplicaStore:
     async def make_small_files(self, machine: Vm, round: Round) -> None:
         """Its directory, its seed, and the variables of its firmware."""
         seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
-        await self._parts.provisioner.make_files(machine.model_copy(update={"disks": seeds}))
+        await self._provisioner.make_files(machine.model_copy(update={"disks": seeds}))
         if round.variables:
             path = self._pools.get(machine.pool).place(volumes.variables_file(machine.id))
             content = zlib.decompress(b64decode(round.variables))
@@ -305,7 +283,7 @@ class ReplicaStore:
 
     def _fitted(self, machine: Vm, round: Round) -> Vm:
         then = round.machine
-        images = {one.id: self._parts.inventory.image(one.sha256) for one in round.images}
+        images = {one.id: self._inventory.image(one.sha256) for one in round.images}
         disks = []
         for disk in then.disks:
             here: dict[str, Any]

@@ -3,26 +3,41 @@
 from __future__ import annotations
 
 from novacron.component import JsonObject
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.references import find
 from novacron.orchestration.replication import files
-from novacron.orchestration.replication.replica_store import ReplicaStore, Round
+from novacron.orchestration.replication.replica_index import Round
+from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
-from novacron.orchestration.tasks.queue import Task, TaskContext
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.vms.clones import copy_of
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.service import Machines
 from novacron.vm.live.point_in_time import written
 from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.pools import Pools
 
 
 class Replicas:
-    def __init__(self, parts: Parts, replica_store: ReplicaStore) -> None:
-        self._parts = parts
+    def __init__(
+        self,
+        pools: Pools,
+        inventory: Inventory,
+        tasks: Tasks,
+        provisioner: Provisioner,
+        machines: Machines,
+        replica_store: ReplicaStore,
+    ) -> None:
+        self._pools = pools
+        self._inventory = inventory
+        self._tasks = tasks
+        self._machines = machines
         self._replica_store = replica_store
-        parts.tasks.handle("replica.clone", self._clone)
-        parts.tasks.undo(
+        tasks.handle("replica.clone", self._clone)
+        tasks.undo(
             "remove_files",
-            lambda machine: parts.provisioner.remove_files(Vm.model_validate(machine)),
+            lambda machine: provisioner.remove_files(Vm.model_validate(machine)),
             safe_later=True,
         )
 
@@ -31,7 +46,7 @@ class Replicas:
         for round in sorted(self._replica_store.rounds(), key=lambda one: one.machine.name.lower()):
             machine, used = round.machine, 0
             for disk in written(machine):
-                pool = self._parts.pools.get(disk.pool)
+                pool = self._pools.get(disk.pool)
                 used += await volumes.used_bytes(pool, [files.whole_file(machine.id, disk)])
             found.append(
                 {
@@ -52,13 +67,11 @@ class Replicas:
     async def clone(self, wanted: CloneReplica, caller: str) -> Task:
         """Make a new machine from a replica. No fence is needed: it shares nothing with the old one."""
         arguments = {"id": self._find(wanted.replica).machine.id}
-        self._parts.machines.check_new(wanted.name)
-        return await self._parts.tasks.submit(
-            "replica.clone", wanted.name, arguments, caller=caller
-        )
+        self._machines.check_new(wanted.name)
+        return await self._tasks.submit("replica.clone", wanted.name, arguments, caller=caller)
 
     async def _clone(self, running: TaskContext) -> None:
-        inventory, pools = self._parts.inventory, self._parts.pools
+        inventory, pools = self._inventory, self._pools
         original = self._find(running.task.arguments["id"]).machine
         async with self._replica_store.held(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}

@@ -13,39 +13,52 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.blocks import Sender
-from novacron.orchestration.replication.replica_store import BEGIN, FIND, Round
+from novacron.orchestration.replication.replica_index import Round
+from novacron.orchestration.replication.replica_store import BEGIN, FIND
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import point_in_time
 from novacron.vm.live.point_in_time import View, fingerprint, written
 from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.pools import Pools
 
 SOON: Final = 5.0
 """Seconds for an answer that takes no work."""
 
 
 async def send_round(
-    parts: Parts, peers: Peers, own: Node, holder: str, machine: Vm
+    pools: Pools,
+    inventory: Inventory,
+    hypervisor: Hypervisor,
+    power: Power,
+    fence: Fence,
+    peers: Peers,
+    own: Node,
+    holder: str,
+    machine: Vm,
 ) -> tuple[float, int]:
     """Bring the replica on the node *holder* up to date. Returns as of when, and the bytes that it took.
     :func:`novacron.vm.live.point_in_time.release` has to follow.
 
     Raises one of :data:`novacron.orchestration.replication.blocks.FAILURES`.
     """
-    pools, guest = parts.pools, parts.power.guests.get(machine.id)
+    guest = power.guests.get(machine.id)
     if guest is not None:
         await guest.reached(SOON)
     moment = secrets.token_hex(16) if guest else await fingerprint(pools, machine)
-    round = await _describe(parts, own, machine, moment)
+    round = await _describe(pools, inventory, own, machine, moment)
     said = await peers.ask(holder, BEGIN, round.model_dump(mode="json"))
     earlier, known = said["moment"], said["known"]
     reading: contextlib.AbstractAsyncContextManager[Sequence[View]]
     if guest is not None:
         reading = point_in_time.of_running(
-            pools, parts.hypervisor, machine, guest, moment, earlier, known
+            pools, hypervisor, machine, guest, moment, earlier, known
         )
     elif earlier == moment and len(known) == len(written(machine)):
         reading = contextlib.nullcontext(())
@@ -62,7 +75,7 @@ async def send_round(
                     remedy="wait for the next round",
                 )
             # If another node has the machine by now, this copy is stale and must not replace a newer one.
-            parts.power.deadline(machine.id, machine.name)
+            fence.deadline(machine.id, machine.name)
             await sender.end()
     except trio.BrokenResourceError as exc:
         why = ""
@@ -74,18 +87,20 @@ async def send_round(
     return round.at, sender.sent_bytes
 
 
-async def _describe(parts: Parts, own: Node, machine: Vm, moment: str) -> Round:
+async def _describe(
+    pools: Pools, inventory: Inventory, own: Node, machine: Vm, moment: str
+) -> Round:
     needed = {machine.kernel, machine.initrd}
     needed |= {disk.image for disk in machine.disks if disk.kind == "cdrom"}
     variables = b""
     if machine.firmware == "uefi":
-        path = parts.pools.get(machine.pool).place(volumes.variables_file(machine.id))
+        path = pools.get(machine.pool).place(volumes.variables_file(machine.id))
         variables = await trio.to_thread.run_sync(lambda: zlib.compress(path.read_bytes()))
     return Round(
         moment=moment,
         at=time.time(),
         node_name=own.name,
         machine=machine.model_copy(update={"snapshots": ()}),
-        images=tuple(one for one in parts.inventory.images.values() if one.id in needed),
+        images=tuple(one for one in inventory.images.values() if one.id in needed),
         variables=b64encode(variables).decode(),
     )

@@ -10,28 +10,30 @@ from typing import Final
 
 import trio
 
-from novacron.component import JsonObject
-from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
+from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import files
 from novacron.orchestration.replication.blocks import FAILURES, reason
 from novacron.orchestration.replication.replica_store import DROP, FIND, ReplicaStore
 from novacron.orchestration.replication.rounds import SOON, send_round
+from novacron.orchestration.replication.status import Replicated, ReplicationStatus
 from novacron.orchestration.scheduler.candidates import fleet, host_of_neighbour, need_of
-from novacron.orchestration.scheduler.image_fetcher import ImageFetcher
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.survival import check_replicable
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.hypervisor import START_DEADLINE
+from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import point_in_time
-from novacron.vm.spec import Stored, Vm
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.replication")
 
-KIND: Final = "replicated"
 LOOK: Final = 0.5
 """Seconds between two looks at whether a round is due."""
 AGAIN: Final = 2.0
@@ -42,19 +44,6 @@ PATIENCE: Final = 300.0
 PARALLEL: Final = 4
 """Rounds at once, and as many first copies besides: these may take hours."""
 SWEEP: Final = 3600.0
-
-
-class _Replicated(Stored):
-    """The replicas of one machine on other nodes. It outlives the machine until they have removed that."""
-
-    id: str
-    holder: str = ""
-    """Id of the node that has the last whole round."""
-    holder_name: str = ""
-    at: float | None = None
-    sent_bytes: int = 0
-    nodes: frozenset[str] = frozenset()
-    """Ids of all that were sent anything."""
 
 
 class _Rounds:
@@ -71,37 +60,45 @@ class _Rounds:
         self.failures: Counter[str] = Counter()
         """Since the last good one, by the ids of the nodes."""
         self.not_before = -inf
-        self.why = ""
 
 
 class Replication:
     def __init__(
         self,
-        parts: Parts,
+        events: Events,
+        pools: Pools,
+        inventory: Inventory,
+        tasks: Tasks,
+        hypervisor: Hypervisor,
+        power: Power,
+        fence: Fence,
         own: OwnHost,
         neighbours: Neighbours,
         peers: Peers,
-        fetcher: ImageFetcher,
+        replica_store: ReplicaStore,
+        status: ReplicationStatus,
     ) -> None:
-        self._parts = parts
-        self._machines = parts.inventory.machines
+        self._events = events
+        self._pools = pools
+        self._inventory = inventory
+        self._tasks = tasks
+        self._hypervisor = hypervisor
+        self._power = power
+        self._fence = fence
+        self._machines = inventory.machines
         self._own = own
         self._neighbours = neighbours
         self._peers = peers
-        self.replica_store = ReplicaStore(parts, peers, fetcher)
-        self._records: dict[str, _Replicated] = {}
+        self.replica_store = replica_store
+        self._status = status
         self._rounds: dict[str, _Rounds] = {}
         self._slots = trio.CapacityLimiter(PARALLEL)
         self._first_slots = trio.CapacityLimiter(PARALLEL)
 
-    async def open(self) -> None:
-        """Raises DatabaseError."""
-        for body in await self._parts.records.load(KIND):
-            record = _Replicated.model_validate_json(body)
-            self._records[record.id] = record
-            self._rounds[record.id] = _Rounds()
-        await self.replica_store.open()
-        self._parts.machines.replica = self.view
+    def open(self) -> None:
+        """Call once the status has been read."""
+        self._rounds = {id: _Rounds() for id in self._status.by_vm}
+        self.replica_store.serve()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -109,37 +106,25 @@ class Replication:
             for id in self._rounds:
                 nursery.start_soon(self._attend, id)
             while True:
-                position = self._parts.events.number - 1
+                position = self._events.number - 1
                 for id in self._machines.keys() - self._rounds.keys():
                     if self._wanted(id):
                         self._rounds[id] = _Rounds()
                         nursery.start_soon(self._attend, id)
-                await self._parts.events.read(position, SWEEP, "vm")
+                await self._events.read(position, SWEEP, "vm")
                 await trio.sleep(LOOK / 5)
 
     async def _sweep(self) -> None:
         while True:
             with contextlib.suppress(OSError):
-                await files.remove_superseded(self._parts.pools)
+                await files.remove_superseded(self._pools)
             await trio.sleep(SWEEP)
 
     # --- What others ask ---------------------------------------------------------------------------
 
     def holder(self, id: str) -> str:
         """Id of the node that the machine could go on at; empty: there is none."""
-        return self._record(id).holder
-
-    def view(self, machine: Vm) -> JsonObject | None:
-        if not machine.replicate_seconds:
-            return None
-        record, rounds = self._record(machine.id), self._rounds.get(machine.id)
-        first = "" if record.holder else "its first copy is not whole yet"
-        return {
-            "node": record.holder_name or None,
-            "copied_at": record.at,
-            "sent_bytes": record.sent_bytes,
-            "why": (rounds.why if rounds else "") or first,
-        }
+        return self._status.get(id).holder
 
     async def give_way(self, id: str) -> None:
         """A task is about to work on the machine: cut its round, and make one as soon as the task has ended."""
@@ -157,12 +142,14 @@ class Replication:
         rounds = self._rounds.get(machine.id, _Rounds())
         rounds.scope.cancel()
         async with rounds.turn:
-            if record := self._records.get(machine.id):
+            if record := self._status.by_vm.get(machine.id):
                 # That node may not have made the replica its own yet: it is not told to remove it.
-                await self._keep(_Replicated(id=machine.id, nodes=record.nodes - {record.holder}))
+                await self._status.save(
+                    Replicated(id=machine.id, nodes=record.nodes - {record.holder})
+                )
             about = {"vm": machine.name}
             try:
-                for place in await files.set_aside(self._parts.pools, machine):
+                for place in await files.set_aside(self._pools, machine):
                     text = (
                         "a machine went on from its replica: its old disks stay in %s for %d days"
                     )
@@ -181,23 +168,24 @@ class Replication:
         if machine is None or trio.current_time() < rounds.began + machine.replicate_seconds:
             return None
         moves = machine.move is not None and machine.move.state != "arrived"
-        return None if moves or self._parts.tasks.busy(id) else machine
+        return None if moves or self._tasks.busy(id) else machine
 
     async def _attend(self, id: str) -> None:
         rounds = self._rounds[id]
-        while self._wanted(id) or id in self._records:
+        while self._wanted(id) or id in self._status.by_vm:
             if not self._wanted(id):
                 with contextlib.suppress(*FAILURES):
                     await self._retire(id)
-                await trio.sleep(AGAIN if id in self._records else 0)
+                await trio.sleep(AGAIN if id in self._status.by_vm else 0)
             elif trio.current_time() >= rounds.not_before and self._due(id, rounds):
                 async with self._slots if self.holder(id) else self._first_slots, rounds.turn:
                     await self._try(id, rounds)
-                if not rounds.why:
+                if id not in self._status.errors:
                     with contextlib.suppress(*FAILURES):
                         await self._remove_others(id)
             await trio.sleep(LOOK)
         del self._rounds[id]
+        self._status.errors.pop(id, None)
 
     async def _try(self, id: str, rounds: _Rounds) -> None:
         machine = self._due(id, rounds)
@@ -206,46 +194,56 @@ class Replication:
         began, node = trio.current_time(), Node("", "")
         try:
             with trio.CancelScope() as rounds.scope:
-                self._parts.power.deadline(id, machine.name)
-                check_replicable(machine, self._parts.pools.all())
+                self._fence.deadline(id, machine.name)
+                check_replicable(machine, self._pools.all())
                 await self._release(id, rounds)
                 node = await self._choose(machine, rounds)
                 rounds.released = False
                 await self._round(machine, node)
-                if rounds.why:
+                if self._status.errors.pop(id, ""):
                     log.info("a replica is up to date again", extra={"vm": machine.name})
-                rounds.began, rounds.failing_since, rounds.why = began, inf, ""
+                rounds.began, rounds.failing_since = began, inf
                 rounds.failures.clear()
         except FAILURES as exc:
             why = f"{node.name}: {reason(exc)}" if node.id else reason(exc)
-            if why != rounds.why:
+            if why != self._status.errors.get(id):
                 log.warning("a replica falls behind: %s", why, extra={"vm": machine.name})
             pause = min(LONGEST_AGAIN, AGAIN * 2 ** min(rounds.failures.total(), 10))
             rounds.not_before = trio.current_time() + min(pause, machine.replicate_seconds)
             rounds.failures[node.id] += 1
             rounds.failing_since = min(rounds.failing_since, trio.current_time())
-            rounds.why = why
+            self._status.errors[id] = why
         finally:
             # Also when the node stops: QEMU would go on saving whatever the guest overwrites.
             with trio.move_on_after(SOON, shield=True), contextlib.suppress(*FAILURES):
                 await self._release(id, rounds)
         if id in self._machines:
-            self._parts.events.publish("vm", id, machine.name, replica=self.view(machine))
+            self._events.publish("vm", id, machine.name, replica=self._status.view(machine))
 
     async def _round(self, machine: Vm, node: Node) -> None:
-        record = self._record(machine.id)
+        record = self._status.get(machine.id)
         record = record.model_copy(update={"nodes": record.nodes | {node.id}})
-        await self._keep(record)
+        await self._status.save(record)
         own = self._neighbours.own
-        at, sent = await send_round(self._parts, self._peers, own, node.id, machine)
+        at, sent = await send_round(
+            self._pools,
+            self._inventory,
+            self._hypervisor,
+            self._power,
+            self._fence,
+            self._peers,
+            own,
+            node.id,
+            machine,
+        )
         done = {"holder": node.id, "holder_name": node.name, "at": at, "sent_bytes": sent}
-        await self._keep(record.model_copy(update=done))
+        await self._status.save(record.model_copy(update=done))
 
     async def _release(self, id: str, rounds: _Rounds) -> None:
         if not rounds.released and (machine := self._machines.get(id)):
-            if guest := self._parts.power.guests.get(id):
+            if guest := self._power.guests.get(id):
                 await guest.reached(SOON)
-            await point_in_time.release(self._parts.pools, machine, guest)
+            await point_in_time.release(self._pools, machine, guest)
             rounds.released = True
 
     async def _choose(self, machine: Vm, rounds: _Rounds) -> Node:
@@ -276,7 +274,7 @@ class Replication:
         async with trio.open_nursery() as nursery:
             for node in order:
                 nursery.start_soon(ask, node)
-        load = Counter(node for record in self._records.values() for node in record.nodes)
+        load = Counter(node for record in self._status.by_vm.values() for node in record.nodes)
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
             return nodes[min(able, key=lambda id: (rounds.failures[id], not held[id], load[id]))]
         raise VmUnavailableError(
@@ -291,8 +289,8 @@ class Replication:
     async def _retire(self, id: str) -> None:
         """The machine is gone from here, or wants no replica any more."""
         await self.give_way(id)
-        await self._keep(_Replicated(id=id, nodes=self._record(id).nodes))
-        if self._record(id).nodes & self._peers.sees().keys():
+        await self._status.save(Replicated(id=id, nodes=self._status.get(id).nodes))
+        if self._status.get(id).nodes & self._peers.sees().keys():
             for one in await self._neighbours.look():
                 for vm in one.machines:
                     if vm["id"] == id and vm.get("replica") and not vm["replica"]["node"]:
@@ -305,25 +303,10 @@ class Replication:
         known, seen = {node.id for node in self._peers.all()}, self._peers.sees()
         if self.holder(id):
             await self.replica_store.remove(id)
-        for node in self._record(id).nodes - {self.holder(id)}:
+        for node in self._status.get(id).nodes - {self.holder(id)}:
             if node in seen:
                 await self._peers.ask(node, DROP, {"id": id})
             elif node in known or not seen:
                 continue
-            record = self._record(id)
-            await self._keep(record.model_copy(update={"nodes": record.nodes - {node}}))
-
-    def _record(self, id: str) -> _Replicated:
-        return self._records.get(id) or _Replicated(id=id)
-
-    async def _keep(self, record: _Replicated) -> None:
-        id = record.id
-        if record == self._record(id):
-            return
-        with trio.CancelScope(shield=True):
-            if record.nodes:
-                await self._parts.records.apply(Put(KIND, id, None, record.model_dump_json()))
-                self._records[id] = record
-            else:
-                await self._parts.records.apply(Remove(KIND, id))
-                self._records.pop(id, None)
+            record = self._status.get(id)
+            await self._status.save(record.model_copy(update={"nodes": record.nodes - {node}}))

@@ -13,7 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.parts import Parts
+from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import MigrateVm, OfTask, Rebalance, WatchTask
 from novacron.orchestration.scheduler.candidates import (
@@ -23,7 +23,8 @@ from novacron.orchestration.scheduler.candidates import (
     host_of_neighbour,
     need_of_listed,
 )
-from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext
+from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.orchestration.vms.service import Machines
 from novacron.placement.balance import Placed, Step, apply, best_step
 from novacron.record import Record
 from novacron.security import Principal, Role
@@ -75,20 +76,22 @@ class _Move(Record):
 class Rebalancer:
     def __init__(
         self,
-        parts: Parts,
+        tasks: Tasks,
+        machines: Machines,
+        migration: MigrationSource,
         own: OwnHost,
         neighbours: Neighbours,
         forwarder: Forwarder,
         fill_to: float,
     ) -> None:
-        self._machines = parts.machines
-        self._tasks = parts.tasks
-        self._migration = parts.migration
+        self._machines = machines
+        self._tasks = tasks
+        self._migration = migration
         self._own = own
         self._neighbours = neighbours
         self._forwarder = forwarder
         self._fill_to = fill_to
-        parts.tasks.handle("cluster.rebalance", self._run, idle=True)
+        tasks.handle("cluster.rebalance", self._run, idle=True)
 
     async def run(self, after: float) -> None:
         """Have a machine leave this host each time that was too full for *after* seconds, or never where that

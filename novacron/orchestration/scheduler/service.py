@@ -16,7 +16,6 @@ from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import LONGEST_CPU_MODEL, CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
@@ -28,9 +27,11 @@ from novacron.orchestration.scheduler.candidates import (
     shown,
 )
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
-from novacron.orchestration.tasks.queue import Task, TaskContext
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import check_done
-from novacron.orchestration.vms.lifetimes import Life
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.lifetimes import Learner, Life
+from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.service import Machines
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
@@ -42,6 +43,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.cpu_models import invalid_model, spell_model
 
 if TYPE_CHECKING:
@@ -58,28 +60,32 @@ EVERYWHERE: Final = "0.0.0.0"
 class Scheduler:
     def __init__(
         self,
-        parts: Parts,
+        inventory: Inventory,
+        tasks: Tasks,
+        learner: Learner,
+        hypervisor: Hypervisor,
+        power: Power,
+        machines: Machines,
         own: OwnHost,
         neighbours: Neighbours,
         forwarder: Forwarder,
         peers: Peers,
+        fetcher: ImageFetcher,
         fill_to: float,
     ) -> None:
-        self._machines: Machines = parts.machines
-        self._inventory = parts.inventory
-        self._hypervisor = parts.hypervisor
-        self._learner = parts.learner
-        self._power = parts.power
-        self._tasks = parts.tasks
+        self._machines = machines
+        self._inventory = inventory
+        self._hypervisor = hypervisor
+        self._learner = learner
+        self._power = power
+        self._tasks = tasks
         self._own = own
         self._neighbours = neighbours
         self._forwarder = forwarder
         self._peers = peers
         self._fill_to = fill_to
-        self.fetcher = ImageFetcher(
-            parts.inventory, parts.pools, parts.images, parts.tasks, neighbours, peers
-        )
-        parts.tasks.handle("vm.fetch", self._fetch, idle=True)
+        self._fetcher = fetcher
+        tasks.handle("vm.fetch", self._fetch, idle=True)
 
     # --- Making one ------------------------------------------------------------------------------
 
@@ -121,7 +127,7 @@ class Scheduler:
         model = await self._cpu_model(wanted.cpu_model, neighbours)
         own = await self._own.status()
         wanted = self._named(wanted, neighbours)
-        images = self.fetcher.needed(wanted)
+        images = self._fetcher.needed(wanted)
         hosts = [
             host_of(own, self._machines.list()),
             *map(host_of_neighbour, neighbours),
@@ -247,7 +253,7 @@ class Scheduler:
     # --- Making one here, with images from elsewhere ---------------------------------------------
 
     async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
-        missing = await self.fetcher.missing(wanted)
+        missing = await self._fetcher.missing(wanted)
         if not missing:
             task = await self._machines.create(wanted, caller, await self._machine_type())
             return {"task": self._tasks.view(task.id)}
@@ -273,7 +279,7 @@ class Scheduler:
         arguments = running.task.arguments
         for node, image in arguments["sources"]:
             source = Source(Node(**node), HeldImage(**image))
-            await self.fetcher.fetch(source, running.task.caller, running.progress)
+            await self._fetcher.fetch(source, running.task.caller, running.progress)
         running.progress("making the machine")
         wanted = CreateVm.model_validate(arguments["wanted"])
         task = await self._machines.create(wanted, running.task.caller, await self._machine_type())

@@ -87,6 +87,8 @@ class TaskContext:
 Arguments = TypeVar("Arguments", bound=TaskArguments)
 Step = TypeVar("Step", bound=UndoStep)
 Handler = Callable[[TaskContext], Awaitable[None]]
+BeforeTask = Callable[[Task], Awaitable[None]]
+"""Awaited before each attempt, which fails if it does."""
 UndoHandler = Callable[..., Awaitable[None]]
 
 
@@ -136,8 +138,7 @@ class Tasks:
         self._despite_rollback: set[str] = set()
         self._running = 0
         self._nursery: trio.Nursery | None = None
-        self.before: Callable[[Task], Awaitable[None]] = _at_once
-        """Waited for before each attempt, which fails where it does."""
+        self._before: BeforeTask | None = None
 
     def register(
         self,
@@ -241,8 +242,9 @@ class Tasks:
         for task in sorted(tasks, key=lambda task: task.created_at):
             self._entries[task.id] = _Entry(task)
 
-    async def run(self, nursery: trio.Nursery) -> None:
-        """Take back what was cut off, then start what waits."""
+    async def run(self, nursery: trio.Nursery, before: BeforeTask | None = None) -> None:
+        """Roll back what was interrupted, then start the waiting tasks."""
+        self._before = before
         for entry in list(self._entries.values()):
             if entry.task.state in ENDED:
                 await self._drop_stale_undo(entry)
@@ -434,7 +436,8 @@ class Tasks:
                     raise VmConflictError(
                         f"cannot run {task.kind}", why="this release has no such task"
                     )
-                await self.before(entry.task)
+                if self._before is not None:
+                    await self._before(entry.task)
                 await handler(TaskContext(self, entry))
                 return
             except Exception as exc:
@@ -574,10 +577,6 @@ class Tasks:
 
     def _find(self, reference: str) -> _Entry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
-
-
-async def _at_once(task: Task) -> None:
-    """Nothing stands against it."""
 
 
 def _view(entry: _Entry) -> JsonObject:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import trio
@@ -13,8 +13,9 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import HostRecords, Put
 from novacron.errors import NovaCronError
-from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.tasks.queue import BeforeTask, Tasks
 from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.units import MIB
@@ -55,6 +56,7 @@ class Agent:
         tasks: Tasks,
         records: HostRecords,
         settings: OrchestrationSettings,
+        fence: Fence,
     ) -> None:
         self._inventory = inventory
         self._hypervisor = hypervisor
@@ -63,18 +65,17 @@ class Agent:
         self._tasks = tasks
         self._records = records
         self._settings = settings
-        self.settled: Callable[[str], Awaitable[None]] = _at_once
-        """Returns once it is known whether the machine of that id is this node's."""
+        self._fence = fence
         self._interrupted: set[str] = set()
         """VMs that ran before the reboot and on which a task was working, such as the drain's migration."""
         self._full: dict[str, tuple[float, int]] = {}
         """Machine id to when it last ran out of space, and how often it has."""
 
-    async def run(self, nursery: trio.Nursery) -> None:
+    async def run(self, nursery: trio.Nursery, before_task: BeforeTask) -> None:
         """Start what is to run, then keep looking after it."""
         missing = await self._missing()
         # Before tasks: one that was cut off may want the machine that is about to be started.
-        await self._tasks.run(nursery)
+        await self._tasks.run(nursery, before_task)
         nursery.start_soon(self._start_all, missing)
         nursery.start_soon(self._give_space_back)
         nursery.start_soon(self._trim_consoles)
@@ -136,7 +137,7 @@ class Agent:
                     if after_task is None or after_task.wanted != "running":
                         return
                     machine = after_task
-                await self.settled(machine.id)
+                await self._fence.wait_settled(machine.id)
                 async with slots:
                     if (
                         machine.id not in self._inventory.machines
@@ -249,10 +250,6 @@ class Agent:
                 path = self._hypervisor.directory(id) / CONSOLE_LOG
                 with contextlib.suppress(OSError):
                     await trio.to_thread.run_sync(_trim, path)
-
-
-async def _at_once(id: str) -> None:
-    """Where no other node takes any."""
 
 
 def _trim(path: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Callable, Sequence
 from pathlib import Path
 
 import trio
@@ -26,7 +26,14 @@ ATTEMPTS = 3
 class Images:
     """The images of this node."""
 
-    def __init__(self, inventory: Inventory, pools: Pools, tasks: Tasks) -> None:
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        replica_users: Callable[[Image], list[str]],
+    ) -> None:
+        self._replica_users = replica_users
         self._inventory = inventory
         self._pools = pools
         self._tasks = tasks
@@ -51,7 +58,7 @@ class Images:
     async def delete(self, reference: str) -> JsonObject:
         """Raises VmConflictError: machines need it."""
         image = self._inventory.image(reference)
-        if users := self._inventory.users(image.id) + self._inventory.other_users(image):
+        if users := self._inventory.users(image.id) + self._replica_users(image):
             more = f" and {len(users) - 5} more" if len(users) > 5 else ""
             raise VmConflictError(
                 f"cannot delete the image {image.name}",

@@ -29,8 +29,6 @@ class Inventory:
         self._on_change = on_change
         self._machines: dict[str, Vm] = {}
         self._images: dict[str, Image] = {}
-        self.other_users: Callable[[Image], list[str]] = lambda image: []
-        """Users of images that are not machines of this node."""
 
     async def open(self) -> None:
         for body in await self._records.load("machine"):

@@ -76,13 +76,13 @@ class Learner:
     """
 
     def __init__(
-        self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool
+        self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool, ml: Ml | None
     ) -> None:
         self._records = records
         self._inventory = inventory
         self._tasks = tasks
         self._places = places
-        self.ml: Ml | None = None
+        self.ml = ml
         tasks.handle("ml.train", self._train, idle=True)
 
     async def engine(self) -> Engine:

@@ -14,6 +14,7 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NovaCronError
 from novacron.orchestration.events import Events
 from novacron.orchestration.vms.admission import Admission, check_forwarding, check_ports
+from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
@@ -48,7 +49,9 @@ class Power:
         events: Events,
         settings: OrchestrationSettings,
         busy: Callable[[str], str],
+        fence: Fence,
     ) -> None:
+        self._fence = fence
         self._inventory = inventory
         self._hypervisor = hypervisor
         self._admission = admission
@@ -65,9 +68,6 @@ class Power:
         """Machine id to restarts by policy since its operator started it."""
         self._returning: set[str] = set()
         """Machines that are being started again: a start that fails at once is no second end."""
-
-        self.deadline: Callable[[str, str], float | None] = lambda id, name: None
-        """Until when the machine of that id and name may run here; raises VmUnavailableError: not now."""
         self._launching: dict[str, trio.Event] = {}
         """VMs whose QEMU is being launched and is not yet in :attr:`guests`; set when that is over."""
         self._only_disks: set[str] = set()
@@ -177,7 +177,7 @@ class Power:
                 self._inventory.images,
                 incoming=incoming,
                 paused=paused,
-                deadline=self.deadline(machine.id, machine.name),
+                deadline=self._fence.deadline(machine.id, machine.name),
             )
             self._attend(guest)
         finally:

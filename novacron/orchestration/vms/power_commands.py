@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from novacron.orchestration.requests import OfVm, RestartVm, StopVm
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments
+from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power, check_here
 from novacron.vm.errors import VmConflictError
@@ -46,12 +45,12 @@ class PowerCommands:
         inventory: Inventory,
         power: Power,
         tasks: Tasks,
-        shared: Callable[[Vm], Awaitable[None]],
+        fence: Fence,
     ) -> None:
         self._inventory = inventory
         self._power = power
         self._tasks = tasks
-        self._shared = shared
+        self._fence = fence
         tasks.register(StartTask, self._start)
         tasks.register(StopTask, self._stop, despite_rollback=True)
         tasks.register(RestartTask, self._restart)
@@ -118,7 +117,7 @@ class PowerCommands:
     async def _commit(self, context: TaskContext, vm: Vm, wanted: str) -> None:
         changed = self._inventory.machine(vm.id).model_copy(update={"wanted": wanted})
         if changed.on_node_loss == "restart":
-            await self._shared(await self._inventory.save(changed))
+            await self._fence.share(await self._inventory.save(changed))
         await context.commit(
             self._inventory.to_record(changed), result={"id": changed.id, "name": changed.name}
         )

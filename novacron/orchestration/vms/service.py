@@ -4,7 +4,7 @@ whole before anything is made; what takes time, or has effects on disk, becomes 
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
 import trio
 
@@ -22,6 +22,7 @@ from novacron.orchestration.vms.blueprint import describe
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
@@ -75,14 +76,10 @@ class Machines:
         access: GuestAccess,
         node_name: str,
         pools: Pools,
+        fence: Fence,
     ) -> None:
         self._node = {"node": node_name}
-        self.replica: Callable[[Vm], JsonObject | None] = lambda machine: None
-        """Where the replica of a machine is, and how old."""
-        self.exposed: Callable[[Vm], str] = lambda machine: ""
-        """Why no other node would start a machine now that is to survive this one."""
-        self.shared: Callable[[Vm], Awaitable[None]] = _at_once
-        """Returns once a change of such a machine survives this node too; raises VmUnavailableError."""
+        self._fence = fence
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
@@ -137,7 +134,7 @@ class Machines:
         machine = self._inventory.machine(reference)
         guest = self._power.guests.get(machine.id)
         used = await trio.to_thread.run_sync(self._used, machine)
-        copied_at = (self.replica(machine) or {}).get("copied_at")
+        copied_at = (self._fence.replica(machine) or {}).get("copied_at")
         return {
             **summary(
                 machine,
@@ -151,7 +148,11 @@ class Machines:
         }
 
     def _in_cluster(self, machine: Vm) -> JsonObject:
-        return {**self._node, "exposed": self.exposed(machine), "replica": self.replica(machine)}
+        return {
+            **self._node,
+            "exposed": self._fence.exposed(machine),
+            "replica": self._fence.replica(machine),
+        }
 
     def _used(self, machine: Vm) -> dict[str, int]:
         found = {}
@@ -245,7 +246,7 @@ class Machines:
         await self._inventory.save(changed)
         if "name" in changes:
             self._power.renamed(machine.id, changed.name)
-        await self.shared(changed)
+        await self._fence.share(changed)
         return await self.view(machine.id)
 
     def _published(self, machine: Vm, wanted: EditVm) -> tuple[object, ...]:
@@ -271,7 +272,3 @@ class Machines:
                 why=f"a task works on it ({busy})",
                 remedy="wait for it, or cancel it: novacron task list",
             )
-
-
-async def _at_once(machine: Vm) -> None:
-    """Where no other node takes any."""

@@ -14,13 +14,17 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.migration.timetable import Timetable, far_nodes
-from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.orchestration.scheduler.candidates import fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
-from novacron.orchestration.tasks.queue import Task, TaskContext
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.lifetimes import Learner
+from novacron.orchestration.vms.power import Power
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
@@ -49,24 +53,29 @@ class _Placement(Record):
 class Drains:
     def __init__(
         self,
-        parts: Parts,
+        inventory: Inventory,
+        tasks: Tasks,
+        learner: Learner,
+        admission: Admission,
+        power: Power,
+        migration: MigrationSource,
         own: OwnHost,
         neighbours: Neighbours,
         peers: Peers,
         settings: OrchestrationSettings,
     ) -> None:
         self._own = own
-        self._inventory = parts.inventory
-        self._learner = parts.learner
-        self._power = parts.power
-        self._admission = parts.admission
-        self._migration = parts.migration
+        self._inventory = inventory
+        self._learner = learner
+        self._power = power
+        self._admission = admission
+        self._migration = migration
         self._neighbours = neighbours
         self._peers = peers
         self._fill_to = settings.fill_to
         self._retry_seconds = settings.drain_retry_timeout
         self._shuts_down = False
-        tasks = self._tasks = parts.tasks
+        self._tasks = tasks
         tasks.handle("node.drain", self._drain, idle=True)
         tasks.handle("node.undrain", self._undrain, idle=True)
         peers.answer("vm.room", self._tell_room)

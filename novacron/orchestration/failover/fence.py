@@ -1,0 +1,109 @@
+"""The fence of a node in a cluster: VMs that other nodes may take run only while this one holds their lease."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.failover.engine import Failover
+from novacron.orchestration.replication.status import ReplicationStatus
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.survival import obstacle
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Stored, Vm
+from novacron.vm.storage.pools import Pools
+
+MARK: Final = "shared_vm"
+"""The kind of the records that name VMs which other nodes may take."""
+QUORUM_WAIT_SECONDS: Final = 20.0
+"""How long a task waits to learn whether this node owns its VM."""
+
+
+class _Mark(Stored):
+    id: str
+
+
+def mark_record(id: str) -> Put:
+    return Put(MARK, id, None, _Mark(id=id).model_dump_json())
+
+
+class ClusterFence:
+    """Implements :class:`novacron.orchestration.vms.fence.Fence`. Until the node has reached the shared
+    state there is no engine, and no marked VM may start."""
+
+    def __init__(
+        self,
+        records: HostRecords,
+        inventory: Inventory,
+        pools: Pools,
+        replication: ReplicationStatus,
+    ) -> None:
+        self._records = records
+        self._inventory = inventory
+        self._pools = pools
+        self._replication = replication
+        self.marked: set[str] = set()
+        """Ids of the VMs that other nodes may take."""
+        self.engine: Failover | None = None
+        self._connected = trio.Event()
+
+    async def open(self) -> None:
+        """Raises DatabaseError."""
+        marks = await self._records.load(MARK)
+        self.marked = {_Mark.model_validate_json(body).id for body in marks}
+
+    def connect(self, engine: Failover) -> None:
+        """The node has reached the shared state."""
+        self.engine = engine
+        self._connected.set()
+
+    async def mark(self, id: str) -> None:
+        await self._records.apply(mark_record(id))
+        self.marked.add(id)
+
+    async def unmark(self, id: str) -> None:
+        await self._records.apply(Remove(MARK, id))
+        self.marked.discard(id)
+
+    def deadline(self, id: str, name: str) -> float | None:
+        if self.engine is not None:
+            return self.engine.deadline(id, name)
+        if id in self.marked:
+            raise VmUnavailableError(
+                f"{name} may run on another node by now",
+                why="this node has not reached a quorum since it was started",
+                remedy="`novacron cluster status` lists the voters",
+            )
+        return None
+
+    async def wait_settled(self, id: str) -> None:
+        if id in self.marked:
+            await self._connected.wait()
+            assert self.engine is not None
+            await self.engine.settled(id)
+
+    async def share(self, vm: Vm) -> None:
+        if vm.id in self.marked:
+            with trio.move_on_after(QUORUM_WAIT_SECONDS):
+                await self._connected.wait()
+            if self.engine is None:
+                self.deadline(vm.id, vm.name)
+            else:
+                await self.engine.shared(vm.id, vm.name)
+
+    def exposed(self, vm: Vm) -> str:
+        if vm.on_node_loss != "restart":
+            return ""
+        if why := obstacle(vm, self._inventory.images, self._pools.all()):
+            return why
+        if vm.replicate_seconds and not self._replication.get(vm.id).holder:
+            return "no other node has a replica of it yet"
+        if self.engine is None:
+            return "this node knows no other"
+        return self.engine.why_not() or self.engine.exposed(vm.id)
+
+    def replica(self, vm: Vm) -> JsonObject | None:
+        return self._replication.view(vm)

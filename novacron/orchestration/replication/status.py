@@ -1,0 +1,67 @@
+"""Where the replicas of this node's VMs are, and how far they lag."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.vm.spec import Stored, Vm
+
+KIND: Final = "replicated"
+
+
+class Replicated(Stored):
+    """The replicas of one VM on other nodes. The record outlives the VM until they are removed."""
+
+    id: str
+    holder: str = ""
+    """Id of the node that has the last complete round."""
+    holder_name: str = ""
+    at: float | None = None
+    sent_bytes: int = 0
+    nodes: frozenset[str] = frozenset()
+    """Ids of all nodes that were sent anything."""
+
+
+class ReplicationStatus:
+    def __init__(self, records: HostRecords) -> None:
+        self._records = records
+        self.by_vm: dict[str, Replicated] = {}
+        self.errors: dict[str, str] = {}
+        """Why the last round failed, by VM id."""
+
+    async def open(self) -> None:
+        """Raises DatabaseError."""
+        for body in await self._records.load(KIND):
+            record = Replicated.model_validate_json(body)
+            self.by_vm[record.id] = record
+
+    def get(self, id: str) -> Replicated:
+        return self.by_vm.get(id) or Replicated(id=id)
+
+    def view(self, vm: Vm) -> JsonObject | None:
+        if not vm.replicate_seconds:
+            return None
+        record = self.get(vm.id)
+        first = "" if record.holder else "its first copy is not whole yet"
+        return {
+            "node": record.holder_name or None,
+            "copied_at": record.at,
+            "sent_bytes": record.sent_bytes,
+            "why": self.errors.get(vm.id) or first,
+        }
+
+    async def save(self, record: Replicated) -> None:
+        id = record.id
+        if record == self.get(id):
+            return
+        with trio.CancelScope(shield=True):
+            if record.nodes:
+                await self._records.apply(Put(KIND, id, None, record.model_dump_json()))
+                self.by_vm[id] = record
+            else:
+                await self._records.apply(Remove(KIND, id))
+                self.by_vm.pop(id, None)
