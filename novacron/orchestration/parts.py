@@ -23,6 +23,7 @@ from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.replication.replica_index import ReplicaIndex
 from novacron.orchestration.replication.status import ReplicationStatus
+from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.agent import Agent
@@ -41,6 +42,7 @@ from novacron.orchestration.vms.service import Machines
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
 
@@ -63,8 +65,10 @@ class Parts:
         self.replica_index = ReplicaIndex(self.records)
         self.replication_status = ReplicationStatus(self.records)
         self.fence = ClusterFence(self.records, self.inventory, self.pools, self.replication_status)
-        self.admission = Admission(vm_settings, self.records)
         self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._changed)
+        self.admission = Admission(
+            vm_settings, self.records, self.inventory, self.pools, self.hypervisor, self._running
+        )
         self.power = Power(
             self.inventory,
             self.hypervisor,
@@ -146,6 +150,7 @@ class Parts:
             self.provisioner,
             peers,
         )
+        serve_spec_version(peers)
         self.indexer = ImageIndexer(self.inventory, self.pools, peers)
         self.usage = Usage(self.power, data.root / "vm" / "usage")
         self.troubles = TroubleMetrics(
@@ -161,6 +166,9 @@ class Parts:
             settings,
             self.fence,
         )
+
+    def _running(self) -> Sequence[Vm]:
+        return self.power.running()
 
     def _changed(self, guest: Guest) -> None:
         self.power.publish_state(guest)

@@ -1,15 +1,16 @@
-"""The stored description of a virtual machine: complete, so that its QEMU can be started again from
-it alone, here or on another node.
+"""The stored record of a VM: complete, so that its QEMU can be started from it alone, on any node.
 
-Descriptions are kept as JSON. A field that a later release adds has a default, and one it does not
-know is ignored, so that every release reads what an earlier one stored.
+Records are flat JSON. A field that a later release adds has a default, so that every release reads what an
+earlier one stored, and states its version (:mod:`novacron.vm.versions`), so that no earlier one drops it.
 """
 
 import time
 import uuid
 from typing import Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, field_serializer
+
+from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
 NAME_PATTERN = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
 """A host name's label, and dots: the guest is given it as its host name."""
@@ -133,27 +134,18 @@ class Taken(Stored):
     """As of when its disks were, if it went on from a replica."""
 
 
-class Vm(Hardware):
-    """A virtual machine as it is wanted. What it is doing is asked of its QEMU."""
+class VmSpec(Hardware):
+    """What the operator wants of a VM."""
 
-    id: str = Field(default_factory=new_id)
+    spec_version: int = FIRST_SPEC_VERSION
+    """The lowest version that held this spec when it was written; see :mod:`novacron.vm.versions`."""
     name: str
-    created_at: float = Field(default_factory=time.time)
     pool: str = "local"
     """Where its directory lies."""
-    snapshots: tuple[Snapshot, ...] = ()
-    current: str | None = None
-    """Id of the snapshot that the disks stand on."""
-
     image: str | None = None
     """Name of the image it was created from, for people."""
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
-
-    wanted: Literal["running", "stopped"] = "stopped"
-    """The state that the operator asked for last."""
-    restart_needed: bool = False
-    """Whether it runs, and was changed in what its QEMU takes only when it starts."""
     restart: Literal["always", "on-failure", "no"] = "on-failure"
     autostart: Literal["last", "always", "never"] = "last"
     after: tuple[str, ...] = ()
@@ -174,6 +166,25 @@ class Vm(Hardware):
     """Between two copies of its disks to another node; 0: there are none."""
     on_host_shutdown: Literal["migrate", "stay"] = "stay"
     """Whether it moves to another node before its host shuts down or reboots."""
+
+    @field_serializer("spec_version")
+    def _state_version(self, stored: int) -> int:
+        return required_version(self)
+
+
+class Vm(VmSpec):
+    """A VM's spec with the status that the node keeps for it. What it is doing is asked of its QEMU."""
+
+    id: str = Field(default_factory=new_id)
+    created_at: float = Field(default_factory=time.time)
+    snapshots: tuple[Snapshot, ...] = ()
+    current: str | None = None
+    """Id of the snapshot that the disks stand on."""
+
+    wanted: Literal["running", "stopped"] = "stopped"
+    """The state that the operator asked for last."""
+    restart_needed: bool = False
+    """Whether it runs, and was changed in what its QEMU takes only when it starts."""
     taken: Taken | None = None
     """How it came here, if so."""
     move: Move | None = None

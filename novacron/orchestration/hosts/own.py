@@ -29,6 +29,7 @@ from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.service import Machines
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.storage.pools import Pool, Pools
+from novacron.vm.versions import SPEC_VERSION
 
 POOL_PATIENCE: Final = 0.2
 """Seconds for a pool to say how full it is; past it what it said last is told. A network file system
@@ -108,6 +109,7 @@ class OwnHost:
             machine_types=self._hypervisor.last_qemu.machine_types
             if self._hypervisor.last_qemu
             else (),
+            spec_version=SPEC_VERSION,
             has_qemu=not self._hypervisor.qemu_missing,
             network_bps=self._network_bps,
             labels=self._labels,

@@ -8,6 +8,7 @@ from typing import Any
 
 from novacron.component import JsonObject
 from novacron.record import Record
+from novacron.vm.versions import FIRST_SPEC_VERSION
 
 
 class PoolSpace(Record):
@@ -70,6 +71,8 @@ class HostStatus(Record):
     """Those of its QEMU; empty: not known."""
     has_qemu: bool = True
     """False: it runs no VMs, and does not limit their hardware."""
+    spec_version: int = FIRST_SPEC_VERSION
+    """The newest VM spec that it can hold."""
 
     def to_wire(self) -> JsonObject:
         return self._asdict() | {

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Any
+
+import trio
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
@@ -15,6 +18,9 @@ _KINDS = {
     "iso": ("an installation medium", "--iso"),
     "boot": ("a kernel or an initrd", "--kernel or --initrd"),
 }
+
+Store = Callable[..., Awaitable[None]]
+"""Takes changes to the host's records, and makes all or none."""
 
 
 class Inventory:
@@ -29,6 +35,7 @@ class Inventory:
         self._on_change = on_change
         self._machines: dict[str, Vm] = {}
         self._images: dict[str, Image] = {}
+        self._writing = trio.Lock()
 
     async def open(self) -> None:
         for body in await self._records.load("machine"):
@@ -67,23 +74,51 @@ class Inventory:
         self._machines[machine.id] = machine
         self._on_change("vm", machine.id, machine.name)
 
-    async def save(self, machine: Vm) -> Vm:
-        """Keep *machine* as it is now.
+    async def save(self, vm: Vm) -> Vm:
+        """Replace the whole record. For a VM that exists, :meth:`update` loses no concurrent change.
 
         Raises VmConflictError: its name was taken meanwhile.
         """
-        try:
-            await self._records.apply(self.to_record(machine))
-        except DatabaseConflictError:
-            self.check_name(machine.name, machine.id)
-            raise
-        self.cache(machine)
-        return machine
+        async with self._writing:
+            return await self._write(vm, self._records.apply)
+
+    async def update(self, id: str, /, **changes: Any) -> Vm:
+        """Set some fields of the VM as it is now. Raises as :meth:`modify`."""
+        if unknown := changes.keys() - Vm.model_fields.keys():
+            raise TypeError(f"a VM has no field {', '.join(sorted(unknown))}")
+        return await self.modify(id, lambda vm: vm.model_copy(update=changes))
+
+    async def modify(self, id: str, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
+        """Save what *change* makes of the VM as it is now. No other write comes in between.
+
+        Args:
+          change: May raise; nothing is saved then.
+          store: Writes the record in one transaction with something else, as ``task.commit`` does. It must
+            not write through the inventory.
+
+        Raises:
+          VmNotFoundError: the VM was deleted.
+          VmConflictError: its new name is taken.
+        """
+        async with self._writing:
+            return await self._write(change(self.machine(id)), store or self._records.apply)
+
+    async def _write(self, vm: Vm, store: Store) -> Vm:
+        # Cancelled between the two, the file and the cache would differ.
+        with trio.CancelScope(shield=True):
+            try:
+                await store(self.to_record(vm))
+            except DatabaseConflictError:
+                self.check_name(vm.name, vm.id)
+                raise
+            self.cache(vm)
+        return vm
 
     async def drop(self, id: str) -> None:
         """Harmless when there is none."""
-        await self._records.apply(Remove("machine", id))
-        self.dropped(id)
+        async with self._writing:
+            await self._records.apply(Remove("machine", id))
+            self.dropped(id)
 
     def dropped(self, id: str) -> None:
         machine = self._machines.pop(id, None)

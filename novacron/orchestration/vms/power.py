@@ -13,7 +13,7 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NovaCronError
 from novacron.orchestration.events import Events
-from novacron.orchestration.vms.admission import Admission, check_forwarding, check_ports
+from novacron.orchestration.vms.admission import Admission, Purpose, check_forwarding
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
@@ -121,8 +121,7 @@ class Power:
         if machine.id in self.guests:
             raise VmConflictError(f"{machine.name} runs already")
         check_here(machine)
-        self._admission.check_room(machine, self.running())
-        await check_ports(machine, self.running())
+        await self._admission.admit(machine, Purpose.START, saved_memory=incoming)
         if not incoming:
             machine = await self.make_bootable(machine)
         return await self._start(machine, incoming=incoming, paused=paused)

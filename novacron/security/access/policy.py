@@ -164,6 +164,7 @@ RULES: dict[str, Rule] = {
     # A machine that moves: the node it leaves asks, the one it comes to decides. Taking it over is the
     # change; what leads there is a task of that node's.
     "vm.offer": Rule(None, node=True),
+    "vm.spec_version": Rule(None, node=True),
     "vm.prepare": Rule(None, node=True, changes=True),
     "vm.take": Rule(None, node=True, changes=True),
     "vm.found": Rule(None, node=True),

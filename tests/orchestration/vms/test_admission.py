@@ -7,14 +7,20 @@ import pytest
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
 from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.storage.pools import Pools
 
 
 async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_directory, monkeypatch):
     async def started():
         records = HostRecords(data_directory.root / "state.db", data_directory)
         await records.open()
-        admission = Admission(VmSettings(), records)
+        settings = VmSettings()
+        pools = Pools(settings, data_directory)
+        hypervisor = Hypervisor(settings, data_directory, pools, print)
+        admission = Admission(settings, records, Inventory(records, print), pools, hypervisor, list)
         await admission.open()
         return records, admission
 

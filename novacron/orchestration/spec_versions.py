@@ -1,0 +1,39 @@
+"""Asks a node which VM specs it can hold, before it is sent one: an old release would silently drop what it
+does not know."""
+
+from __future__ import annotations
+
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.vm.spec import Vm
+from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, check_receiver, required_version
+
+
+class SpecVersion(PeerMessage):
+    version: int
+
+
+SPEC_VERSION_CALL = PeerCall("vm.spec_version", Empty, SpecVersion)
+
+
+def serve_spec_version(peers: Peers) -> None:
+    async def respond(node: str, request: Empty) -> SpecVersion:
+        return SpecVersion(version=SPEC_VERSION)
+
+    SPEC_VERSION_CALL.serve(peers, respond)
+
+
+async def check_node_holds(peers: Peers, node: Node, vm: Vm, what: str) -> None:
+    """Check that *node* knows everything that *vm* uses. *what* fails otherwise, as in "cannot migrate web".
+
+    Raises:
+      VmUnavailableError: its release is too old.
+      NetworkError: it does not respond.
+    """
+    if required_version(vm) == FIRST_SPEC_VERSION:
+        return
+    try:
+        version = (await SPEC_VERSION_CALL.call(peers, node.id, Empty())).version
+    except UnknownRequestError:
+        version = FIRST_SPEC_VERSION
+    check_receiver(vm, version, what, node.name)

@@ -1,0 +1,90 @@
+"""Versions of the VM spec: which releases can hold a VM without losing a setting or a device.
+
+A release ignores the fields that it does not know. So every field that was added to a stored record of a
+VM says since when it exists, as in ``tpm: Annotated[Tpm | None, Since(3)] = None``, and a VM needs that
+version while the field differs from its default. A VM that uses nothing new fits every release.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+from novacron.vm.errors import VmUnavailableError
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+
+FIRST_SPEC_VERSION: Final = 1
+"""That of releases which state no version, and which ignore the one in a spec."""
+SPEC_VERSION: Final = 2
+"""The newest that this release can hold. The first release that adds a field raises it."""
+
+
+class Since:
+    """Marks a field with the spec version that introduced it.
+
+    ``Since(FIRST_SPEC_VERSION)`` marks a later field that an older node may drop without harm.
+
+    Args:
+      feature: What an operator calls it, for the refusal. Empty: the field's name.
+    """
+
+    def __init__(self, version: int, feature: str = "") -> None:
+        self.version = version
+        self.feature = feature
+
+
+def required_version(*records: BaseModel) -> int:
+    """The lowest spec version that holds *records*, such as a VM and the hardware it runs with."""
+    return max((version for version, _ in _features(records)), default=FIRST_SPEC_VERSION)
+
+
+def check_receiver(vm: BaseModel, version: int, what: str, receiver: str) -> None:
+    """Check that a node which holds specs up to *version* would lose nothing of *vm*.
+
+    Args:
+      what: What fails, as in "cannot migrate web".
+      receiver: The node's name.
+
+    Raises VmUnavailableError: it is too old.
+    """
+    lost = {feature: needed for needed, feature in _features([vm]) if needed > version}
+    if not lost:
+        return
+    named = ", ".join(sorted(filter(None, lost)))
+    raise VmUnavailableError(
+        what,
+        why=f"the VM needs spec version {max(lost.values())}{f' for {named}' if named else ''}, and "
+        f"the release on {receiver} supports version {version}",
+        remedy=f"upgrade {receiver}" + (f", or do without {named}" if named else ""),
+    )
+
+
+def _features(value: Any) -> Iterator[tuple[int, str]]:
+    """The version and name of everything new that is in use, at any depth."""
+    if isinstance(value, tuple | list):
+        for item in value:
+            yield from _features(item)
+    elif isinstance(value, dict):
+        yield from _features(list(value.values()))
+    elif hasattr(type(value), "model_fields"):
+        # A spec of a later release needs what it says: its new fields are unknown here.
+        stated = getattr(value, "spec_version", FIRST_SPEC_VERSION)
+        if stated > SPEC_VERSION:
+            yield stated, ""
+        for name, since, default in _marked_fields(type(value)):
+            if getattr(value, name) != default:
+                yield since.version, since.feature or name
+        yield from _features([one for one in vars(value).values() if not isinstance(one, str)])
+
+
+@cache
+def _marked_fields(record: Any) -> list[tuple[str, Since, Any]]:
+    return [
+        (name, marker, field.get_default(call_default_factory=True))
+        for name, field in record.model_fields.items()
+        for marker in field.metadata
+        if isinstance(marker, Since)
+    ]
