@@ -21,6 +21,8 @@ from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
+from novacron.orchestration.pools.evidence import NodeEvidence
+from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.replication.replica_index import ReplicaIndex
 from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.spec_versions import serve_spec_version
@@ -43,7 +45,7 @@ from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.pools import Pool, Pools, pools_of
 
 
 class Parts:
@@ -58,9 +60,10 @@ class Parts:
     ) -> None:
         self.records = HostRecords(data.root / "vm" / "state.db", data)
         self.events = Events()
-        self.pools = Pools(vm_settings, data)
         self.inventory = Inventory(self.records, self.events.publish)
         self.tasks = Tasks(self.records, self.events, settings)
+        self.pools = Pools(vm_settings, data, NodeEvidence(self.inventory, self.tasks, peers))
+        self.pool_sharing = PoolSharing(self.pools, peers)
         self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes, ml)
         self.replica_index = ReplicaIndex(self.records)
         self.replication_status = ReplicationStatus(self.records)
@@ -190,7 +193,14 @@ class Parts:
     async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:
         """Take over the machines that run, and look at the pools. Returns what is wrong with these."""
         await self.power.find(nursery)
-        return await self.pools.prepare()
+        problems = await self.pools.prepare()
+        nursery.start_soon(self.pools.monitor, self._pool_changed)
+        return problems
+
+    def _pool_changed(self, pool: Pool) -> None:
+        for vm in self.inventory.machines.values():
+            if pool.name in pools_of(vm, self.inventory.images):
+                self.events.publish("vm", vm.id, vm.name)
 
     async def close(self) -> None:
         self.tasks.close()

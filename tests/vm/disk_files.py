@@ -25,6 +25,8 @@ def settings(**changes: object) -> VmSettings:
 async def ready_pools(data: DataDirectory, **changes: object) -> Pools:
     pools = Pools(settings(**changes), data)
     assert await pools.prepare() == []
+    for pool in pools.all():
+        await pools.check(pool)  # A new pool is initialized by its first change.
     return pools
 
 

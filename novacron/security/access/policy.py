@@ -179,6 +179,9 @@ RULES: dict[str, Rule] = {
     # What a host has and which machines are on it; and what follows the beginning of a long answer.
     "host.read": Rule(None, node=True),
     "host.versions": Rule(None, node=True),
+    # Whether a pool is mounted, and whether two nodes share its storage.
+    "pool.identity": Rule(None, node=True),
+    "pool.probe": Rule(None, node=True),
     # An image, for a machine that is made on the node that asks.
     "image.send": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),

@@ -1,21 +1,28 @@
-"""Pools: the directories that images and disks lie in.
+"""Pools: the directories that hold images and disks.
 
-A pool holds all that its machines need, with paths relative to it, so that it can be mounted
-elsewhere or moved. Below it lie ``images/``, ``machines/`` and ``incoming/``: what is not whole is in
-the last alone, and goes at the next start.
+A pool holds all that its VMs need, with paths relative to it, so that it can be mounted elsewhere or moved.
+It contains ``pool.json`` (its identity), ``images/``, ``machines/`` and ``incoming/``. Unfinished files are only
+in the last, and are removed at the node's next start.
+
+A pool is *available* while its directory shows the identity that the node remembers, else *absent*. An empty
+directory that nothing is known about is *new*: it gets its identity with the first change. So a node that boots
+before its file server writes nothing into the mount point, and adopts the pool once that is mounted.
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
+import logging
 import os
+import re
 import secrets
 import shutil
 import stat
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Literal, Protocol, TypeVar
 
 import trio
 
@@ -32,7 +39,12 @@ from novacron.vm.errors import (
     VmNotFoundError,
     VmUnavailableError,
 )
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage import mounts, pool_identity
+from novacron.vm.storage.pool_identity import KnownPool, KnownPools, NotThePoolError
 from novacron.vm.storage.qemu_img import end_orphans
+
+log = logging.getLogger("novacron.vm")
 
 Result = TypeVar("Result")
 
@@ -40,9 +52,17 @@ LOCAL = "local"
 MODE = 0o711
 """Anyone who knows a file's name can reach it, if the file's own mode allows: QEMU runs as another
 user than the node."""
-DEADLINE = 10.0
-"""Seconds for a directory to answer: a file server that is gone would hold its caller for ever."""
-_limiters: dict[str, trio.CapacityLimiter] = {}
+DEADLINE_SECONDS = 10.0
+"""For a directory to respond: a file server that is gone would block its caller for ever."""
+POLL_INTERVAL_SECONDS = 5.0
+ABSENT_POLL_INTERVAL_SECONDS = 1.0
+PEER_POLL_INTERVAL_SECONDS = 30.0
+_NODE_PREFIX = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=\.)")
+_NOT_WRITABLE = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
+
+
+class PoolUnavailableError(VmUnavailableError):
+    """A pool is not mounted, does not respond, or cannot be written to."""
 
 
 class Pool(Record):
@@ -78,27 +98,53 @@ class Space(Record):
     free_bytes: int
 
 
-class Pools:
-    """The pools of this host, as they are configured."""
+class PoolStatus(Record):
+    state: Literal["available", "new", "absent"]
+    id: str = ""
+    """The identity that the node remembers; empty if it knows none yet."""
+    error: PoolUnavailableError | None = None
+    """Why it is absent."""
 
-    def __init__(self, settings: VmSettings, data: DataDirectory) -> None:
+
+class PoolEvidence(Protocol):
+    """What else is known about a pool whose identity the node has not seen yet."""
+
+    def recorded(self, pool: str) -> Mapping[str, str]:
+        """The name of each VM and image that the records have in *pool*, by its path relative to it."""
+        ...
+
+    async def identity_on_peers(self, pool: str) -> str:
+        """The identity that another node knows for the shared *pool*; empty if none does."""
+        ...
+
+
+class Pools:
+    """The configured pools of this host."""
+
+    def __init__(
+        self, settings: VmSettings, data: DataDirectory, evidence: PoolEvidence | None = None
+    ) -> None:
         self._reserved = settings.reserved_disk_bytes
-        self._identity = data.identity
+        self._node_identity = data.identity
+        self._evidence = evidence
+        self._known = KnownPools(data.root / "vm" / "pools.json")
         self._pools = {LOCAL: Pool(LOCAL, data.root / "vm" / "pool")}
-        self._wrong: dict[str, str] = {}
-        self._nameless: list[VmError] = []
+        self._misconfigured: list[VmError] = []
         for name, path in settings.pools.items():
             if name == LOCAL:
                 why = "this name belongs to the pool in the data directory"
-                self._nameless.append(_unusable(name, why))
-                continue
-            self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
-            if not os.path.isabs(path):
-                self._wrong[name] = f"{path} is no absolute path"
+                self._misconfigured.append(_unusable(name, why))
+            else:
+                self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
         for name in settings.shared_pools:
             if name not in settings.pools:
                 why = "vm.shared_pools names it, but vm.pools does not"
-                self._nameless.append(_unusable(name, why))
+                self._misconfigured.append(_unusable(name, why))
+        self._status = {name: PoolStatus("new") for name in self._pools}
+        self._status_changed = trio.Event()
+        self._limiters = {name: trio.CapacityLimiter(2) for name in self._pools}
+        self._locks = {name: trio.Lock() for name in self._pools}
+        self._with_leftovers: set[str] = set()
 
     def all(self) -> list[Pool]:
         """Also those that cannot be used now."""
@@ -116,44 +162,131 @@ class Pools:
             ) from None
 
     async def prepare(self) -> list[VmError]:
-        """Make the pool ``local`` and what each pool holds, and throw away what never became whole.
+        """Identify the pools, create the pool ``local``, and remove the last run's unfinished files.
 
-        Returns what is wrong with the others. They are left as they are, and disturb nobody.
+        Returns the problems. An absent pool is left as it is, and disturbs no other.
         """
-        node = await trio.to_thread.run_sync(_node_id, self._identity)
+        node = await trio.to_thread.run_sync(_node_id, self._node_identity)
         await trio.to_thread.run_sync(end_orphans)
-        problems = list(self._nameless)
+        problems = list(self._misconfigured)
+        self._with_leftovers = set(self._pools)
         for name, pool in self._pools.items():
-            if pool.shared:
-                self._pools[name] = pool._replace(node=node)
+            self._pools[name] = pool._replace(node=node) if pool.shared else pool
 
-        async def look_at(pool: Pool) -> None:
+        async def prepare_one(pool: Pool) -> None:
             try:
-                await self._check(pool, _prepare)
+                if pool.name == LOCAL or (await self.refresh(pool)).state != "new":
+                    await self.check(pool)
             except VmUnavailableError as exc:
                 problems.append(exc)
 
         async with trio.open_nursery() as nursery:
             for pool in self._pools.values():
-                nursery.start_soon(look_at, pool)
+                nursery.start_soon(prepare_one, pool)
         return problems
 
-    async def check(self, pool: Pool) -> None:
-        """Whether *pool* can be written to now, also if it could not when the node started.
+    # --- The last known state: no I/O ------------------------------------------------------------
 
-        Raises:
-          VmUnavailableError: its directory is missing, does not answer or cannot be written to.
+    def status(self, pool: Pool) -> PoolStatus:
+        return self._status[pool.name]
+
+    def absent(self, names: Iterable[str]) -> PoolUnavailableError | None:
+        """Why one of these pools was absent at the last poll, or is not configured; None if all are there."""
+        for name in sorted(names):
+            if name not in self._pools:
+                return _unusable(name, "vm.pools does not list it", "add it to the configuration")
+            if error := self._status[name].error:
+                return error
+        return None
+
+    async def wait_available(self, names: Iterable[str]) -> None:
+        """Return once none of these pools is absent. Needs :meth:`monitor`."""
+        names = set(names)
+        while self.absent(names):
+            await self._status_changed.wait()
+
+    async def monitor(self, on_change: Callable[[Pool], None]) -> None:
+        """Poll every pool, and report each that became absent or returned."""
+
+        async def poll(pool: Pool) -> None:
+            was_absent = self.status(pool).state == "absent"
+            peers_asked_at = float("-inf")
+            while True:
+                await trio.sleep(
+                    ABSENT_POLL_INTERVAL_SECONDS if was_absent else POLL_INTERVAL_SECONDS
+                )
+                ask_peers = trio.current_time() - peers_asked_at >= PEER_POLL_INTERVAL_SECONDS
+                if ask_peers:
+                    peers_asked_at = trio.current_time()
+                status = await self._refresh(pool, ask_peers=ask_peers, initialize=False)
+                if was_absent != (status.state == "absent"):
+                    was_absent = not was_absent
+                    if was_absent:
+                        log.warning("%s", status.error)
+                    else:
+                        log.info("the pool %s is available again", pool.name)
+                    on_change(pool)
+
+        async with trio.open_nursery() as nursery:
+            for pool in self._pools.values():
+                nursery.start_soon(poll, pool)
+
+    # --- The state now ---------------------------------------------------------------------------
+
+    async def refresh(self, pool: Pool) -> PoolStatus:
+        """Read the identity of *pool*. A new pool stays new."""
+        return await self._refresh(pool, ask_peers=False, initialize=False)
+
+    async def require_present(self, names: Iterable[str]) -> None:
+        """For what reads a pool or starts a VM from it; the pool may be full or read-only.
+
+        Raises PoolUnavailableError: one of these pools is absent now.
         """
-        await self._check(pool, _make_places)
+        for name in sorted(set(names)):
+            if name in self._pools:
+                await self.refresh(self._pools[name])
+            if error := self.absent([name]):
+                raise _copy(error)
 
-    async def _check(self, pool: Pool, look: Callable[[Pool], None]) -> None:
-        if why := self._wrong.get(pool.name):
-            raise _unusable(pool.name, why)
-        await _in_time(pool, look)
+    async def check(self, pool: Pool) -> None:
+        """For every change to *pool*, deletions included. Needs no free space.
+
+        Raises PoolUnavailableError: it is absent now, or cannot be written to.
+        """
+        status = await self._refresh(pool, ask_peers=True, initialize=True)
+        if status.error:
+            raise _copy(status.error)
+        await self.in_thread(pool, _make_places)
+
+    @contextlib.asynccontextmanager
+    async def changing(self, pool: Pool) -> AsyncIterator[None]:
+        """:meth:`check` before the block, and the identity again after it: if the pool was unmounted in
+        between, a deletion has found nothing and must not count as done.
+
+        Raises PoolUnavailableError, also in place of the error that the absence caused.
+        """
+        await self.check(pool)
+        try:
+            yield
+        except (OSError, VmError):
+            await self.require_present([pool.name])
+            raise
+        await self.require_present([pool.name])
+
+    async def accept(self, pool: Pool) -> PoolStatus:
+        """Take the directory as it is now for the pool, whatever was known before.
+
+        Raises PoolUnavailableError: it is missing, or cannot be written to.
+        """
+        async with self._locks[pool.name]:
+            await self.in_thread(pool, self._accept)
+        await self.check(pool)
+        return self.status(pool)
 
     async def space(self, pool: Pool) -> Space:
-        """Raises VmUnavailableError."""
-        return await _in_time(pool, _space)
+        """Raises PoolUnavailableError."""
+        await self.require_present([pool.name])
+        return await self.in_thread(pool, _space)
 
     async def require(self, pool: Pool, size: int, what: str) -> None:
         """Make sure that *size* bytes more fit into *pool* and leave the reserve alone.
@@ -162,50 +295,178 @@ class Pools:
 
         Raises:
           VmCapacityError: they do not.
-          VmUnavailableError: the pool cannot be used.
+          PoolUnavailableError: see :meth:`check`.
         """
         await self.check(pool)
-        free = (await self.space(pool)).free_bytes
+        free = (await self.in_thread(pool, _space)).free_bytes
         if size + self._reserved > free:
             raise VmCapacityError(
                 f"there is too little space for {what} in the pool {pool.name}",
                 why=f"it needs {readable(size)}, and of the {readable(free)} that are free "
                 f"{readable(self._reserved)} are kept in reserve",
-                remedy="delete images or machines that nobody needs, or use another pool",
+                remedy="delete unused images, snapshots or VMs, or use another pool",
                 key="vm.reserved_disk_bytes",
             )
 
+    async def in_thread(self, pool: Pool, function: Callable[[Pool], Result]) -> Result:
+        """Run a short blocking *function* on *pool* with a deadline. If it hangs, it is abandoned and takes no
+        thread that other pools need.
 
-def _unusable(name: str, why: str) -> VmUnavailableError:
-    return VmUnavailableError(
-        f"cannot use the pool {name}",
-        why=why,
-        remedy="correct it, or take it out of the configuration",
-        key="vm.pools",
+        Raises PoolUnavailableError: it timed out or raised OSError.
+        """
+        if not pool.path.is_absolute():
+            raise _unusable(pool.name, f"{pool.path} is no absolute path")
+        try:
+            with trio.fail_after(DEADLINE_SECONDS):
+                return await trio.to_thread.run_sync(
+                    function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
+                )
+        except trio.TooSlowError:
+            raise _no_response(pool) from None
+        except NotThePoolError as exc:
+            raise _unusable(
+                pool.name,
+                str(exc),
+                f"mount it; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
+            ) from exc
+        except FileNotFoundError as exc:
+            why = f"there is no directory {pool.path}: it may not be mounted"
+            raise _unusable(pool.name, why, "mount it, or create the directory") from exc
+        except OSError as exc:
+            raise _unusable(pool.name, f"{exc.filename or pool.path}: {exc.strerror}") from exc
+
+    async def _refresh(self, pool: Pool, *, ask_peers: bool, initialize: bool) -> PoolStatus:
+        status = await self._identify_once(pool, "", initialize=False)
+        if status.state == "new":
+            on_peers = ""
+            if ask_peers and pool.shared and self._evidence is not None:
+                on_peers = await self._evidence.identity_on_peers(pool.name)
+            if on_peers or initialize:
+                status = await self._identify_once(pool, on_peers, initialize=initialize)
+        return status
+
+    async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
+        before = self._status[pool.name]
+        status = PoolStatus("absent", before.id, _no_response(pool))
+        # The lock keeps changes out until the leftovers are gone, and results in their order.
+        with trio.move_on_after(DEADLINE_SECONDS):
+            async with self._locks[pool.name]:
+                status = await self._identify_locked(pool, on_peers, initialize)
+        self._status[pool.name] = status
+        if status.state != before.state:
+            self._status_changed.set()
+            self._status_changed = trio.Event()
+        return status
+
+    async def _identify_locked(self, pool: Pool, on_peers: str, initialize: bool) -> PoolStatus:
+        pool = self._pools[pool.name]
+        try:
+            status = await self.in_thread(pool, self._recognize)
+            if status is None:
+                recorded = self._evidence.recorded(pool.name) if self._evidence else {}
+                status = await self.in_thread(
+                    pool, partial(self._adopt, recorded, on_peers, initialize)
+                )
+            if status.state == "available" and pool.name in self._with_leftovers:
+                await self.in_thread(pool, _remove_leftovers)
+                self._with_leftovers.discard(pool.name)
+        except PoolUnavailableError as exc:
+            return PoolStatus("absent", self._known.identity(pool.name), exc)
+        return status
+
+    # --- In a worker thread ----------------------------------------------------------------------
+
+    def _recognize(self, pool: Pool) -> PoolStatus | None:
+        """Compare the directory with the identity that the node remembers; None if it remembers none."""
+        known = self._known.get(pool.name)
+        if pool.name == LOCAL and not os.path.lexists(pool.path):
+            if known is not None and known.id:
+                raise NotThePoolError(f"there is no directory {pool.path}")
+            make_directory(pool.path, MODE)
+        found = pool_identity.read_identity(pool.path)
+        if known is None or not known.id:
+            return None
+        if found == known.id:
+            self._known.remember(pool.name, KnownPool(str(pool.path), found))
+            return PoolStatus("available", found)
+        if known.path != str(pool.path):
+            return None  # The operator gave the name to another directory.
+        raise NotThePoolError(
+            f"{pool.path} holds another pool (identity {found[:8]}, expected {known.id[:8]})"
+            if found
+            else f"{pool.path} is not mounted, or was emptied: it lacks the pool's identity file"
+        )
+
+    def _adopt(
+        self, recorded: Mapping[str, str], on_peers: str, initialize: bool, pool: Pool
+    ) -> PoolStatus:
+        path, known = str(pool.path), self._known.get(pool.name)
+        found = pool_identity.read_identity(pool.path)
+        if on_peers and not found:
+            self._known.remember(pool.name, KnownPool(path, on_peers))
+            raise NotThePoolError(
+                f"{path} is not mounted: it lacks the identity that other nodes see"
+            )
+        seen_at = known.mount_point if known and known.path == path and not found else ""
+        # The pool local is on the file system of the data directory, unless it is a mount point itself.
+        below = pool.path.parent if pool.name == LOCAL else Path("/")
+        pool_identity.check_mounted(pool.path, seen_at, below)
+        pool_identity.check_contents(pool.path, recorded, lenient=bool(found) or pool.name == LOCAL)
+        if not found:
+            in_use = _has_contents(pool)
+            if not in_use and not initialize:
+                mount_point = mounts.mount_point_of(pool.path)
+                self._known.remember(pool.name, KnownPool(path, "", str(mount_point or "")))
+                return PoolStatus("new")
+            try:
+                found = pool_identity.create_identity(pool.path)
+            except OSError as exc:
+                if not in_use or exc.errno not in _NOT_WRITABLE:
+                    raise
+                # Its VMs must start, and deleting must free space. The next poll tries again.
+                return PoolStatus("available")
+        self._known.remember(pool.name, KnownPool(path, found))
+        return PoolStatus("available", found)
+
+    def _accept(self, pool: Pool) -> None:
+        if pool.name == LOCAL:
+            make_directory(pool.path, MODE)
+        try:
+            found = pool_identity.read_identity(pool.path)
+        except NotThePoolError:
+            found = pool_identity.replace_identity(pool.path)
+        found = found or pool_identity.create_identity(pool.path)
+        self._known.remember(pool.name, KnownPool(str(pool.path), found))
+
+
+def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
+    """The names of the pools that *vm* needs to start. *images* are the node's, by id."""
+    boot_images = (images.get(id) for id in (vm.kernel, vm.initrd) if id)
+    return (
+        {vm.pool}
+        | {disk.pool for disk in vm.disks if disk.file}
+        | {image.pool for image in boot_images if image}
     )
 
 
-async def _in_time(pool: Pool, look: Callable[[Pool], Result]) -> Result:
-    """Run *look* in a worker thread, with a deadline. One that hangs is left alone, and takes no thread that
-    others need.
+def _unusable(
+    name: str, why: str, remedy: str = "correct it, or take it out of the configuration"
+) -> PoolUnavailableError:
+    return PoolUnavailableError(
+        f"cannot use the pool {name}", why=why, remedy=remedy, key="vm.pools"
+    )
 
-    Raises:
-      VmUnavailableError: the pool cannot be used; says why.
-    """
-    limiter = _limiters.setdefault(pool.name, trio.CapacityLimiter(2))
-    try:
-        with trio.fail_after(DEADLINE):
-            return await trio.to_thread.run_sync(
-                look, pool, abandon_on_cancel=True, limiter=limiter
-            )
-    except trio.TooSlowError:
-        why = f"{pool.path} does not answer: its file server may be gone"
-        raise _unusable(pool.name, why) from None
-    except FileNotFoundError as exc:
-        why = f"there is no directory {pool.path}: it may not be mounted"
-        raise _unusable(pool.name, why) from exc
-    except OSError as exc:
-        raise _unusable(pool.name, f"{exc.filename or pool.path}: {exc.strerror}") from exc
+
+def _no_response(pool: Pool) -> PoolUnavailableError:
+    why = f"{pool.path} does not answer: its file server may be gone"
+    return _unusable(pool.name, why, "check its file server or disk")
+
+
+def _copy(error: PoolUnavailableError) -> PoolUnavailableError:
+    """Raising one instance in several tasks would mix their tracebacks."""
+    copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key="vm.pools")
+    copy.__cause__ = error.__cause__
+    return copy
 
 
 def publish(pool: Pool, path: Path, file: str, *, written: bool, replace: bool = False) -> None:
@@ -249,27 +510,33 @@ def _node_id(path: Path) -> str:
         return "unnamed"
 
 
-def _prepare(pool: Pool) -> None:
-    _make_places(pool)
-    for entry in os.scandir(pool.incoming):
-        if pool.shared and not entry.name.startswith(f"{pool.node}."):
-            continue
-        if entry.is_dir(follow_symlinks=False):
-            shutil.rmtree(entry.path, ignore_errors=True)
-        else:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(entry.path)
+def _has_contents(pool: Pool) -> bool:
+    """Earlier releases created the three directories in any mount point: only what is in them counts."""
+    return any(place.is_dir() and os.listdir(place) for place in (pool.images, pool.machines))
+
+
+def _remove_leftovers(pool: Pool) -> None:
+    """Other nodes' files stay, also where this node's configuration does not call the pool shared."""
+    with contextlib.suppress(OSError), os.scandir(pool.incoming) as entries:
+        for entry in entries:
+            if pool.shared:
+                own = entry.name.startswith(f"{pool.node}.")
+            else:
+                own = not _NODE_PREFIX.match(entry.name)
+            if own and entry.is_dir(follow_symlinks=False):
+                shutil.rmtree(entry.path, ignore_errors=True)
+            elif own:
+                with contextlib.suppress(OSError):
+                    os.unlink(entry.path)
 
 
 def _make_places(pool: Pool) -> None:
-    if pool.name == LOCAL:
-        make_directory(pool.path, MODE)
     for place in (pool.images, pool.machines, pool.incoming):
         _make_place(place)
         if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
             read_only = os.statvfs(place).f_flag & os.ST_RDONLY
             number = errno.EROFS if read_only else errno.EACCES
-            raise OSError(number, "it cannot be written to", str(place))
+            raise OSError(number, "not writable", str(place))
 
 
 def _space(pool: Pool) -> Space:

@@ -124,7 +124,7 @@ async def test_a_directory_that_does_not_answer_holds_nobody_for_ever(
 
     pools = await ready_pools(data_directory)
     over = threading.Event()
-    monkeypatch.setattr(module, "DEADLINE", 0.05)
+    monkeypatch.setattr(module, "DEADLINE_SECONDS", 0.05)
     monkeypatch.setattr(module, "_space", lambda pool: over.wait(60))
     try:
         for _ in range(4):
@@ -132,7 +132,6 @@ async def test_a_directory_that_does_not_answer_holds_nobody_for_ever(
                 await pools.space(pools.get("local"))
     finally:
         over.set()
-        module._limiters.clear()
 
 
 async def test_qemu_can_read_images_and_nobody_else_finds_them(

@@ -1,0 +1,89 @@
+"""Whether two nodes have the same storage behind a pool.
+
+Neither the configuration nor the identity proves that: a copied directory has the same identity. So one node
+creates a file with a random name, and the other looks for it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+
+import trio
+from pydantic import Field
+
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.peers import Peers
+from novacron.vm.storage import probes
+from novacron.vm.storage.pools import Pool, Pools, PoolUnavailableError
+
+PROBE_TIMEOUT_SECONDS = 30.0
+
+
+class IdentityRequest(PeerMessage):
+    pool: str
+
+
+class IdentityResponse(PeerMessage):
+    id: str = ""
+    """Empty unless the node shares this pool and knows its identity."""
+
+
+class ProbeRequest(PeerMessage):
+    pool: str
+    """The pool's name on the calling node."""
+    probe: str = Field(pattern=probes.NAME_PATTERN)
+
+
+class ProbeResponse(PeerMessage):
+    pools: tuple[str, ...] = ()
+    """The pools in which the node sees the probe."""
+
+
+POOL_IDENTITY = PeerCall("pool.identity", IdentityRequest, IdentityResponse)
+POOL_PROBE = PeerCall("pool.probe", ProbeRequest, ProbeResponse)
+
+
+class PoolSharing:
+    def __init__(self, pools: Pools, peers: Peers) -> None:
+        self._pools = pools
+        self._peers = peers
+        POOL_IDENTITY.serve(peers, self._serve_identity)
+        POOL_PROBE.serve(peers, self._serve_probe)
+
+    async def probe(self, node: str, pool: str) -> tuple[str, ...]:
+        """The names under which the node with this id has the very storage of *pool*, whatever either
+        configuration says. Empty: it has none, or another directory or a copy under that name.
+
+        Raises:
+          PoolUnavailableError: the pool is absent here, or the pool of that name is absent there.
+          UnknownRequestError: the node runs a release without probes.
+          NetworkError: the node does not respond.
+        """
+        async with probes.placed(self._pools, self._pools.get(pool)) as name:
+            request = ProbeRequest(pool=pool, probe=name)
+            response = await POOL_PROBE.call(
+                self._peers, node, request, timeout_seconds=PROBE_TIMEOUT_SECONDS
+            )
+        return response.pools
+
+    async def _serve_identity(self, node: str, request: IdentityRequest) -> IdentityResponse:
+        for pool in self._pools.all():
+            if pool.name == request.pool and pool.shared:
+                return IdentityResponse(id=self._pools.status(pool).id)
+        return IdentityResponse()
+
+    async def _serve_probe(self, node: str, request: ProbeRequest) -> ProbeResponse:
+        names = {pool.name for pool in self._pools.all()}
+        await self._pools.require_present(names & {request.pool})
+        found: list[str] = []
+
+        async def search(pool: Pool) -> None:
+            with contextlib.suppress(PoolUnavailableError):
+                if await self._pools.in_thread(pool, partial(probes.is_in, request.probe)):
+                    found.append(pool.name)
+
+        async with trio.open_nursery() as nursery:
+            for pool in self._pools.all():
+                nursery.start_soon(search, pool)
+        return ProbeResponse(pools=tuple(sorted(found)))

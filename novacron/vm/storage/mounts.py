@@ -1,0 +1,93 @@
+"""What the host says about the file system of a directory: where it is mounted, and where it should be.
+
+All functions block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from novacron.record import Record
+
+MOUNTINFO = Path("/proc/self/mountinfo")
+FSTAB = Path("/etc/fstab")
+UNIT_DIRECTORIES = (Path("/etc/systemd/system"), Path("/run/systemd/system"))
+
+
+class _Mount(Record):
+    parent_id: str
+    device: str
+    root: Path
+    """The directory of the file system that is shown at :attr:`point`."""
+    point: Path
+    type: str
+
+
+def mount_points() -> set[Path]:
+    """The directories that a file system is mounted on.
+
+    A directory that is bind-mounted onto itself does not count: systemd does that for ``ReadWritePaths=``,
+    also to an empty mount point.
+    """
+    mounts: dict[str, _Mount] = {}
+    for line in _lines(MOUNTINFO):
+        id, parent_id, device, root, point, *rest = line.split(" ")
+        type = rest[rest.index("-") + 1]
+        mounts[id] = _Mount(parent_id, device, _unescape(root), _unescape(point), type)
+    return {
+        mount.point
+        for mount in mounts.values()
+        if mount.type != "autofs" and not _is_self_bind(mount, mounts.get(mount.parent_id))
+    }
+
+
+def mount_point_of(directory: Path) -> Path | None:
+    """The mount point that *directory* is at or below; None for the root file system."""
+    real, mounted = Path(os.path.realpath(directory)), mount_points()
+    return next((path for path in (real, *real.parents)[:-1] if path in mounted), None)
+
+
+def missing_mount(directory: Path) -> tuple[Path, Path] | None:
+    """A mount point at or above *directory* that the host declares but has not mounted, and the file that
+    declares it."""
+    real, mounted = Path(os.path.realpath(directory)), mount_points()
+    above = {directory, *directory.parents, real, *real.parents} - {Path("/")}
+    for point, declared_in in _declared():
+        if point in above and Path(os.path.realpath(point)) not in mounted:
+            return point, declared_in
+    return None
+
+
+def _declared() -> Iterator[tuple[Path, Path]]:
+    for line in _lines(FSTAB):
+        fields = line.split()
+        if len(fields) >= 2 and not fields[0].startswith("#"):
+            yield _unescape(fields[1]), FSTAB
+    for directory in UNIT_DIRECTORIES:
+        for unit in directory.glob("*.mount"):
+            for line in _lines(unit):
+                if where := re.fullmatch(r"\s*Where\s*=\s*(.+?)\s*", line):
+                    yield Path(where[1].replace("%%", "%")), unit
+
+
+def _is_self_bind(mount: _Mount, parent: _Mount | None) -> bool:
+    return (
+        parent is not None
+        and parent.device == mount.device
+        and mount.point.is_relative_to(parent.point)
+        and mount.root == parent.root / mount.point.relative_to(parent.point)
+    )
+
+
+def _lines(path: Path) -> list[str]:
+    with contextlib.suppress(OSError):
+        return [line for line in path.read_text(errors="surrogateescape").split("\n") if line]
+    return []
+
+
+def _unescape(field: str) -> Path:
+    return Path(re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), field))

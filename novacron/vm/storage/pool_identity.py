@@ -1,0 +1,185 @@
+"""A pool's identity: a random id in the file ``pool.json`` of its directory.
+
+The node remembers the identity of each configured pool. A directory that does not show it is not that pool:
+usually it is the empty mount point. All functions block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import logging
+import os
+import secrets
+import threading
+import uuid
+from collections.abc import Mapping
+from pathlib import Path
+
+from novacron.durable import fsync_directory, make_directory, write_durably
+from novacron.record import Record
+from novacron.vm.storage import mounts
+
+log = logging.getLogger("novacron.vm")
+
+IDENTITY_FILE = "pool.json"
+_LARGEST_FILE_BYTES = 4096
+_NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
+
+
+class NotThePoolError(Exception):
+    """The directory is not the configured pool; the argument says how that is known."""
+
+
+def read_identity(directory: Path) -> str:
+    """The identity in *directory*; empty if it has none.
+
+    Raises:
+      NotThePoolError: the file is damaged.
+      OSError: the directory is missing or cannot be read.
+    """
+    path = directory / IDENTITY_FILE
+    try:
+        with open(path, "rb") as file:
+            return str(uuid.UUID(json.loads(file.read(_LARGEST_FILE_BYTES))["id"]))
+    except FileNotFoundError:
+        os.stat(directory)
+        return ""
+    except (ValueError, KeyError, TypeError, AttributeError):
+        raise NotThePoolError(f"{path} is damaged") from None
+
+
+def create_identity(directory: Path) -> str:
+    """Give *directory* an identity unless it has one, and return the one it has then.
+
+    link() fails if the name exists, also on NFS: of two nodes that do this at once, one wins, and both
+    return the winner's identity.
+    """
+    path = directory / IDENTITY_FILE
+    draft = directory / f".{IDENTITY_FILE}.{secrets.token_hex(8)}"
+    content = _new_content()
+    write_durably(draft, content, mode=0o644)
+    try:
+        with contextlib.suppress(FileExistsError):
+            _link_or_write(draft, path, content)
+    finally:
+        draft.unlink()
+    fsync_directory(directory)
+    return read_identity(directory)
+
+
+def replace_identity(directory: Path) -> str:
+    """Replace a damaged identity by a new one, and return that."""
+    write_durably(directory / IDENTITY_FILE, _new_content(), mode=0o644)
+    return read_identity(directory)
+
+
+def _new_content() -> bytes:
+    return json.dumps({"format": 1, "id": str(uuid.uuid4())}).encode() + b"\n"
+
+
+def _link_or_write(draft: Path, path: Path, content: bytes) -> None:
+    try:
+        os.link(draft, path)
+    except OSError as exc:
+        if exc.errno not in _NO_HARD_LINKS:
+            raise
+        # Some SMB and FUSE file systems. O_EXCL picks one winner too, but a reader may see the file empty.
+        with open(path, "xb", buffering=0) as file:
+            file.write(content)
+            os.fsync(file.fileno())
+
+
+class KnownPool(Record):
+    """What the node remembers about a configured pool."""
+
+    path: str
+    id: str = ""
+    """Empty while the pool is new: nothing was stored in it yet."""
+    mount_point: str = ""
+    """Where the file system of a new pool was seen mounted."""
+
+
+class KnownPools:
+    """The file in the data directory that holds a :class:`KnownPool` for each pool's name."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._lock = threading.Lock()
+        self._pools: dict[str, KnownPool] | None = None
+        self._unsaved = False
+
+    def get(self, name: str) -> KnownPool | None:
+        with self._lock:
+            return self._load().get(name)
+
+    def identity(self, name: str) -> str:
+        """The remembered identity, as far as the file was read. Does not block."""
+        known = (self._pools or {}).get(name)
+        return known.id if known else ""
+
+    def remember(self, name: str, known: KnownPool) -> None:
+        """Saves only what changed. On a full disk the pool must keep working: the next call tries again."""
+        with self._lock:
+            pools = self._load()
+            if pools.get(name) == known and not self._unsaved:
+                return
+            pools[name] = known
+            stored = {"format": 1, "pools": {key: one._asdict() for key, one in pools.items()}}
+            try:
+                make_directory(self._path.parent, 0o711)
+                write_durably(self._path, json.dumps(stored, indent=1).encode())
+            except OSError as exc:
+                if not self._unsaved:
+                    log.warning("cannot save the identities of the pools: %s", exc)
+                self._unsaved = True
+            else:
+                self._unsaved = False
+
+    def _load(self) -> dict[str, KnownPool]:
+        if self._pools is None:
+            try:
+                self._pools = {
+                    name: KnownPool(one["path"], one["id"], one.get("mount_point", ""))
+                    for name, one in json.loads(self._path.read_bytes())["pools"].items()
+                }
+            except FileNotFoundError:
+                self._pools = {}
+            except (ValueError, KeyError, TypeError, AttributeError):
+                log.warning("%s is damaged; the pools are adopted again", self._path)
+                self._pools = {}
+        return self._pools
+
+
+def check_mounted(directory: Path, seen_mount_point: str, below: Path) -> None:
+    """Raises NotThePoolError: the host declares a file system for *directory* *below* that path, or had one
+    there before, that is not mounted now."""
+    missing = mounts.missing_mount(directory)
+    if missing and not below.is_relative_to(missing[0]):
+        raise NotThePoolError(f"{missing[0]} is not mounted, although {missing[1]} declares it")
+    if seen_mount_point and Path(seen_mount_point) not in mounts.mount_points():
+        raise NotThePoolError(f"{seen_mount_point} is not mounted any more")
+
+
+def check_contents(directory: Path, recorded: Mapping[str, str], *, lenient: bool) -> None:
+    """Compare a directory that the node sees for the first time with the node's records.
+
+    Earlier releases created VMs in an empty mount point, so finding one VM proves little: most of them must be
+    there. One is enough if the directory is itself mounted, or with *lenient*.
+
+    Args:
+      recorded: The name of each VM and image of the pool, by its path relative to *directory*.
+
+    Raises NotThePoolError: too much is missing.
+    """
+    missing = sorted(name for file, name in recorded.items() if not (directory / file).exists())
+    present = len(recorded) - len(missing)
+    if not missing or present > len(missing):
+        return
+    if present and (lenient or mounts.mount_point_of(directory) == directory.resolve()):
+        return
+    more = f" and {len(missing) - 3} more" if len(missing) > 3 else ""
+    raise NotThePoolError(
+        f"{directory} lacks {', '.join(missing[:3])}{more}: it may not be mounted"
+    )
