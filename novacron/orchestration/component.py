@@ -164,6 +164,7 @@ class Orchestration(Announcer, ObservableComponent):
             nursery.start_soon(parts.troubles.run)
             nursery.start_soon(parts.indexer.run)
             nursery.start_soon(self.neighbours.run)
+            nursery.start_soon(self._follow_renames)
             nursery.start_soon(self._gossip)
             nursery.start_soon(self.rebalancer.run, self._settings.rebalance_after)
             with contextlib.suppress(NovaCronError):
@@ -190,7 +191,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._state,
             self._company,
         )
-        self._gossip = swarm.gossip
+        self._gossip, self._follow_renames = swarm.gossip, swarm.follow_renames
         self.host, self.neighbours = swarm.host, swarm.neighbours
         self.forwarder, self.scheduler = swarm.forwarder, swarm.scheduler
         self.replicas = swarm.replicas

@@ -88,6 +88,7 @@ class Parts:
             self.power,
             self.tasks,
             vm_settings.bridges,
+            self.admission,
         )
         self.layers = Layers(self.inventory, self.pools, self.hypervisor, self.power, self.tasks)
         self.snapshots = Snapshots(
@@ -127,7 +128,6 @@ class Parts:
             PowerCommands(self.inventory, self.power, self.tasks, self.fence),
             GuestAccess(self.inventory, self.hypervisor, self.power),
             node_name,
-            self.pools,
             self.fence,
         )
         self.images = Images(self.inventory, self.pools, self.tasks, self.replica_index.users)

@@ -5,23 +5,24 @@ A field that a route names in its path has the path's name. Annotations are obje
 pydantic would compile each.
 """
 
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, get_args
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, create_model
 
-from novacron.vm.spec import LONGEST_INTERVAL, NAME_PATTERN, Publish
+from novacron.vm.settings import (
+    NAME_PATTERN,
+    REFERENCE_LIMITS,
+    SETTINGS,
+    Declaration,
+    HardwareSettings,
+    PolicySettings,
+)
+from novacron.vm.spec import Publish
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
-Reference = Annotated[str, Field(min_length=1, max_length=128, pattern=r"^[A-Za-z0-9._-]+$")]
+Reference = Annotated[str, Field(**REFERENCE_LIMITS)]
 """A name, an id, or the first four or more characters of an id."""
-
-LONGEST_CPU_MODEL = 200
-CPU_MODEL_PATTERN = rf"^[A-Za-z0-9._,+=-]{{1,{LONGEST_CPU_MODEL}}}$"
-_CPU_MODELS = (
-    "CPU model: auto (the best that all nodes have), x86-64-v2, x86-64-v3, x86-64-v4, host or another "
-    "model of QEMU, in any letter case. Flags may follow, as in Haswell,+pcid."
-)
 
 
 class Request(BaseModel):
@@ -50,8 +51,52 @@ class PublishedPort(Request):
         return Publish(**self.model_dump())
 
 
-class CreateVm(Request):
-    """A virtual machine to make."""
+def _type(one: Declaration) -> Any:
+    if one.setting.item_limits is None:
+        return one.type
+    item: Any = Annotated[get_args(one.type)[0], Field(**one.setting.item_limits)]
+    return tuple[item, ...]
+
+
+def _field(one: Declaration, default: object, description: str) -> Any:
+    return Field(default, description=description, **one.setting.limits)
+
+
+def _automatic(name: str, choice: str) -> Any:
+    """The field of a setting that the node chooses for a new VM unless it is given."""
+    one = SETTINGS[name]
+    return _field(one, None, f"{one.setting.description} Null: {choice}.")
+
+
+if TYPE_CHECKING:
+
+    class _NewSettings(Request, HardwareSettings, PolicySettings): ...
+
+    class _ChangedSettings(OfVm):
+        cpu_model: str | None = None
+
+else:
+    _NewSettings = create_model(
+        "_NewSettings",
+        __base__=Request,
+        **{
+            name: (_type(one), _field(one, one.default, one.setting.description))
+            for name, one in SETTINGS.items()
+        },
+    )
+    _ChangedSettings = create_model(
+        "_ChangedSettings",
+        __base__=OfVm,
+        **{
+            name: (_type(one) | None, _field(one, None, one.setting.in_edit))
+            for name, one in SETTINGS.items()
+            if one.setting.editable
+        },
+    )
+
+
+class CreateVm(_NewSettings):
+    """A virtual machine to create."""
 
     name: Name = Field(
         description="Its name and the guest's host name: letters, digits, - and dots."
@@ -59,8 +104,6 @@ class CreateVm(Request):
     image: Reference | None = Field(
         None, description="Disk image that its first disk is cloned from."
     )
-    cpus: int = Field(1, ge=1, le=255, description="Virtual processors.")
-    memory_bytes: int = Field(1024**3, ge=32 * 1024**2, lt=2**48, description="Memory, in bytes.")
     disk_bytes: Bytes | None = Field(
         None,
         description="Size of its first disk, in bytes. Null: that of the image; without one, no disk.",
@@ -72,19 +115,11 @@ class CreateVm(Request):
     initrd: Reference | None = Field(
         None, description="Image of the kind boot: the kernel's initial file system."
     )
-    append: str = Field("", max_length=2000, description="The kernel's command line.")
     iso: Reference | None = Field(
         None, description="Image of the kind iso: a medium to install from."
     )
-    firmware: Literal["bios", "uefi"] = Field("bios", description="What the machine starts with.")
-    display: Literal["none", "vnc"] | None = Field(
-        None, description="Whether it has a screen. Null: with an iso."
-    )
-    cpu_model: str | None = Field(
-        None,
-        pattern=CPU_MODEL_PATTERN,
-        description=f"{_CPU_MODELS} Null: auto.",
-    )
+    display: Literal["none", "vnc"] | None = _automatic("display", "with an iso")  # type: ignore[assignment]
+    cpu_model: str | None = _automatic("cpu_model", "auto")  # type: ignore[assignment]
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
         (), max_length=64, description="Public keys that may log in to the guest, by cloud-init."
     )
@@ -99,107 +134,17 @@ class CreateVm(Request):
         pattern=r"^[A-Za-z0-9_.-]{1,15}$",
         description="Bridge of this host to connect it to. Null: a network of its own, behind this host.",
     )
-    restart: Literal["always", "on-failure", "no"] = Field(
-        "on-failure", description="When it is started again after it ended by itself."
-    )
-    autostart: Literal["last", "always", "never"] = Field(
-        "last",
-        description="Whether it is started with the node. last: if it ran when the node went down.",
-    )
-    after: tuple[Reference, ...] = Field(
-        (), max_length=64, description="Machines that are ready before it is started with the node."
-    )
-    ready: str = Field(
-        "started",
-        pattern=r"^(started|agent|tcp:[0-9]{1,5})$",
-        description="When it counts as ready: started, agent (the guest agent answers), or tcp:PORT (the guest answers there).",
-    )
-    near: tuple[Name, ...] = Field(
-        (),
-        max_length=64,
-        description="Machines that it works with: it goes to the same node, or one close to it.",
-    )
-    away_from: tuple[Name, ...] = Field(
-        (), max_length=64, description="Machines that are not to be on the same node."
-    )
-    where: dict[str, str] = Field(
-        {},
-        max_length=64,
-        description="Labels that its host must have, see orchestration.labels.",
-    )
-    network_bps: int = Field(
-        0, ge=0, lt=2**53, description="Bits a second of its host's network to keep free for it."
-    )
-    on_node_loss: Literal["restart", "wait"] = Field(
-        "wait",
-        description="What becomes of it when its node is lost. restart: another starts it; all of it has to lie in shared pools, or be replicated.",
-    )
-    replicate_seconds: int = Field(
-        0,
-        ge=0,
-        le=LONGEST_INTERVAL,
-        description="How often its disks are copied to another node; 0: never.",
-    )
-    on_host_shutdown: Literal["migrate", "stay"] = Field(
-        "stay",
-        description="Whether it moves to another node before its host shuts down or reboots.",
-    )
     start: bool = Field(True, description="Whether it is started at once.")
 
 
-class EditVm(OfVm):
+class EditVm(_ChangedSettings):
     """The settings to change; null: as it is."""
 
     name: Name | None = Field(None, description="Its new name.")
-    cpus: int | None = Field(None, ge=1, le=255, description="Virtual processors.")
-    memory_bytes: int | None = Field(
-        None, ge=32 * 1024**2, lt=2**48, description="Memory, in bytes."
-    )
-    append: str | None = Field(None, max_length=2000, description="The kernel's command line.")
-    display: Literal["none", "vnc"] | None = Field(None, description="Whether it has a screen.")
     publish: tuple[PublishedPort, ...] | None = Field(
         None, max_length=64, description="All ports of the guest that this host answers for."
     )
-    restart: Literal["always", "on-failure", "no"] | None = Field(
-        None, description="When it is started again after it ended by itself."
-    )
-    autostart: Literal["last", "always", "never"] | None = Field(
-        None, description="Whether it is started with the node."
-    )
-    after: tuple[Reference, ...] | None = Field(
-        None, max_length=64, description="All machines that are ready before it is started."
-    )
-    ready: str | None = Field(
-        None,
-        pattern=r"^(started|agent|tcp:[0-9]{1,5})$",
-        description="When it counts as ready.",
-    )
-    near: tuple[Name, ...] | None = Field(
-        None, max_length=64, description="All machines that it works with."
-    )
-    away_from: tuple[Name, ...] | None = Field(
-        None, max_length=64, description="All machines that are not to be on the same node."
-    )
-    where: dict[str, str] | None = Field(
-        None, max_length=64, description="All labels that its host must have."
-    )
-    network_bps: int | None = Field(
-        None, ge=0, lt=2**53, description="Bits a second of its host's network to keep free for it."
-    )
-    on_node_loss: Literal["restart", "wait"] | None = Field(
-        None, description="What becomes of it when its node is lost."
-    )
-    replicate_seconds: int | None = Field(
-        None,
-        ge=0,
-        le=LONGEST_INTERVAL,
-        description="How often its disks are copied to another node; 0: never, and its replica is removed.",
-    )
-    on_host_shutdown: Literal["migrate", "stay"] | None = Field(
-        None, description="Whether it moves to another node before its host shuts down or reboots."
-    )
-    eject: bool = Field(False, description="Take the installation medium out.")
-    cpu_model: str | None = Field(None, pattern=CPU_MODEL_PATTERN, description=_CPU_MODELS)
+    eject: bool = Field(False, description="Eject the ISO.")
 
 
 class DeleteVm(OfVm):

@@ -22,6 +22,7 @@ from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.scheduler.drains import Drains
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher
 from novacron.orchestration.scheduler.rebalancer import Rebalancer
+from novacron.orchestration.scheduler.renames import follow_renames
 from novacron.orchestration.scheduler.service import Scheduler
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ class Swarm:
     ) -> None:
         self._opened = opened
         self._events = parts.events
+        self._inventory = parts.inventory
         self._state = state
         self._company = company
         self.host = OwnHost(
@@ -174,6 +176,11 @@ class Swarm:
         from novacron.orchestration.hosts.reports import Reports
 
         await Reports(store, self.neighbours, self._events, self._tell).run()
+
+    async def follow_renames(self) -> None:
+        """Keep the references of this node's VMs to those of other nodes up to date."""
+        await self._company()
+        await follow_renames(self._inventory, self.neighbours)
 
     async def _tell(self, asked: JsonObject) -> JsonObject:
         await self._opened()

@@ -6,16 +6,13 @@ earlier one stored, and states its version (:mod:`novacron.vm.versions`), so tha
 
 import time
 import uuid
-from typing import Literal, Self
+from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, field_serializer
+from pydantic import BaseModel, ConfigDict, Field, field_serializer, field_validator
 
-from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
-
-NAME_PATTERN = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
-"""A host name's label, and dots: the guest is given it as its host name."""
-LONGEST_INTERVAL = 7 * 86400
-"""Seconds between two copies to a replica."""
+from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
+from novacron.vm.settings import HardwareSettings, PolicySettings
+from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, Since, required_version
 
 
 def new_id() -> str:
@@ -67,24 +64,21 @@ class Nic(Stored):
     slot: int = 3
 
 
-class Hardware(Stored):
+class Hardware(Stored, HardwareSettings):
     """The hardware that a guest sees. Saved memory fits only the same hardware."""
 
-    cpus: int = 1
-    memory_bytes: int
     machine_type: str = ""
     """QEMU's versioned one, such as pc-i440fx-7.2. Changes only when the guest boots on a QEMU that
     lacks it."""
-    cpu_model: str = ""
-    """As QEMU's ``-cpu`` takes it: a model and its flags."""
-    firmware: Literal["bios", "uefi"] = "bios"
     kernel: str | None = None
     """Ids of images of the kind ``boot``."""
     initrd: str | None = None
-    append: str = ""
-    display: Literal["none", "vnc"] = "none"
     disks: tuple[Disk, ...] = ()
     nics: tuple[Nic, ...] = ()
+
+    def published_ports(self) -> list[Publish]:
+        """Those that the host forwards. Earlier releases also stored ports for NICs on a bridge."""
+        return [port for nic in self.nics if nic.kind == "user" for port in nic.publish]
 
 
 class Snapshot(Stored):
@@ -134,11 +128,11 @@ class Taken(Stored):
     """As of when its disks were, if it went on from a replica."""
 
 
-class VmSpec(Hardware):
-    """What the operator wants of a VM."""
+class VmSpec(Hardware, PolicySettings):
+    """What the operator wants of a VM. Its plain settings are in :mod:`novacron.vm.settings`."""
 
     spec_version: int = FIRST_SPEC_VERSION
-    """The lowest version that held this spec when it was written; see :mod:`novacron.vm.versions`."""
+    """In JSON, the lowest version that holds this spec. In memory, ask ``required_version``."""
     name: str
     pool: str = "local"
     """Where its directory lies."""
@@ -146,26 +140,14 @@ class VmSpec(Hardware):
     """Name of the image it was created from, for people."""
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
-    restart: Literal["always", "on-failure", "no"] = "on-failure"
-    autostart: Literal["last", "always", "never"] = "last"
-    after: tuple[str, ...] = ()
-    """Names of machines that are ready before this one is started with the node."""
-    ready: str = "started"
-    """When it counts as ready: ``started``, ``agent`` or ``tcp:PORT`` of the guest."""
-    near: tuple[str, ...] = ()
-    """Names of machines that it works with, wherever the cluster has them."""
-    away_from: tuple[str, ...] = ()
-    """Names of machines that are not to fail together with it."""
-    where: dict[str, str] = {}
-    """Labels that a host must have for it."""
-    network_bps: int = 0
-    """The bandwidth that its host reserves for it."""
-    on_node_loss: Literal["restart", "wait"] = "wait"
-    """Whether another node starts it when its own is lost."""
-    replicate_seconds: int = 0
-    """Between two copies of its disks to another node; 0: there are none."""
-    on_host_shutdown: Literal["migrate", "stay"] = "stay"
-    """Whether it moves to another node before its host shuts down or reboots."""
+    related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
+    """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
+
+    @field_validator("spec_version")
+    @classmethod
+    def _keep_only_newer(cls, stated: int) -> int:
+        """Any other follows from the fields, and would make equal specs differ."""
+        return stated if stated > SPEC_VERSION else FIRST_SPEC_VERSION
 
     @field_serializer("spec_version")
     def _state_version(self, stored: int) -> int:

@@ -14,6 +14,7 @@ from novacron.cli.storage.upload import REFERENCE
 from novacron.cli.stored import ArgumentError
 from novacron.text import seconds
 from novacron.units import MIB
+from novacron.vm.settings import MAX_REPLICATION_INTERVAL_SECONDS, NAME_PATTERN
 
 T = TypeVar("T")
 
@@ -83,12 +84,10 @@ def ready(text: str) -> str:
 
 def interval(text: str) -> int:
     """Seconds of ``5m``, and 0 of ``off``; for argparse."""
-    from novacron.vm.spec import LONGEST_INTERVAL
-
     if text.strip().lower() in ("off", "no", "none", "never", "0"):
         return 0
     found = seconds(text)
-    if found is None or not 1 <= found <= LONGEST_INTERVAL:
+    if found is None or not 1 <= found <= MAX_REPLICATION_INTERVAL_SECONDS:
         raise argparse.ArgumentTypeError(
             f"{text!r}: write a time from 1s to 7d with its unit, for example 5m, or off"
         )
@@ -97,8 +96,6 @@ def interval(text: str) -> int:
 
 def name(text: str) -> str:
     """A name for something new; for argparse."""
-    from novacron.vm.spec import NAME_PATTERN
-
     if re.fullmatch(NAME_PATTERN, text):
         return text
     near = re.sub(r"[^A-Za-z0-9.]+", "-", text)[:63].strip("-.")

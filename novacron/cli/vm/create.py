@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -12,22 +11,19 @@ from novacron.address import join_address
 from novacron.cli import sizes
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
 from novacron.cli.client import client_for
-from novacron.cli.dwcp.transfer_arguments import rate
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.storage.upload import image_for
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import Task, Work
 from novacron.cli.vm.arguments import (
     image_name,
-    interval,
-    label,
     name,
     publish,
     read_keys,
     read_user_data,
-    ready,
 )
 from novacron.cli.vm.placement import show_placement
+from novacron.cli.vm.setting_options import add_options, given_settings
 
 _INSTALLATION_DISK = "20G"
 
@@ -71,22 +67,21 @@ def register(actions: Subparsers) -> None:
     )
     start.add_argument("--kernel", metavar="FILE|IMAGE", help="kernel to start directly")
     start.add_argument("--initrd", metavar="FILE|IMAGE", help="the kernel's initial file system")
-    start.add_argument("--append", metavar="TEXT", help="the kernel's command line")
     start.add_argument("--uefi", action="store_true", help="start with UEFI instead of a BIOS")
 
-    machine = create.add_argument_group("the machine")
-    _add_shape(machine)
-    machine.add_argument(
+    hardware = create.add_argument_group("its hardware")
+    _add_hardware(hardware)
+    hardware.add_argument(
         "--disk",
         type=_disk_or_none,
         metavar="SIZE",
         help="its first disk, for example 20G, or none (default: as large as the image; "
         f"{_INSTALLATION_DISK} with --iso)",
     )
-    machine.add_argument(
-        "--pool", metavar="POOL", help="where its disks lie; `novacron pool` lists them"
+    hardware.add_argument(
+        "--pool", metavar="POOL", help="storage pool for its disks; `novacron pool` lists them"
     )
-    machine.add_argument(
+    hardware.add_argument(
         "--bridge",
         metavar="BRIDGE",
         help="bridge of the host to connect it to (default: a network of its own behind the host)",
@@ -106,11 +101,11 @@ def register(actions: Subparsers) -> None:
     where.add_argument(
         "--on", dest="at_node", metavar="NODE", help="this node (default: the one that is best)"
     )
-    _add_place(where)
+    add_options(where, "placement")
     where.add_argument(
         "--dry-run", action="store_true", help="say which node it would go to and why, and end"
     )
-    _add_policy(create)
+    add_options(create.add_argument_group("how it is treated"), "policy")
     create.add_argument("--no-start", action="store_true", help="create it, and leave it stopped")
     add_task_options(create)
 
@@ -123,7 +118,7 @@ def register(actions: Subparsers) -> None:
         "its own identity and network address, and no published ports. It takes little space.",
         [("novacron vm clone web web-2 --start", "a copy that runs")],
     )
-    clone.add_argument("name", metavar="NAME", help="the machine")
+    clone.add_argument("name", metavar="NAME", help="the VM")
     clone.add_argument("new", type=name, metavar="NEW", help="the copy's name")
     clone.add_argument("--snapshot", metavar="SNAPSHOT", help="as it was then (default: as it is)")
     clone.add_argument("--start", action="store_true", help="start the copy")
@@ -141,14 +136,14 @@ def register(actions: Subparsers) -> None:
             ("novacron vm edit web --publish 8080:80,8443:443", "all ports it is to have"),
             ("novacron vm edit web --cpu-model x86-64-v3", "a CPU with AVX2"),
             ("novacron vm edit box --eject", "after an installation"),
+            ("novacron vm edit db --protect", "forbid deleting it"),
         ],
     )
-    edit.add_argument("name", metavar="NAME", help="the machine")
-    _add_shape(edit)
-    edit.add_argument("--append", metavar="TEXT", help="the kernel's command line")
-    edit.add_argument("--eject", action="store_true", help="take the installation medium out")
-    _add_place(edit.add_argument_group("where it runs, from its next move on"))
-    _add_policy(edit)
+    edit.add_argument("name", metavar="NAME", help="the VM")
+    _add_hardware(edit)
+    edit.add_argument("--eject", action="store_true", help="eject the ISO")
+    add_options(edit.add_argument_group("where it runs, from its next migration on"), "placement")
+    add_options(edit.add_argument_group("how it is treated"), "policy")
     add_quiet_option(edit)
 
     rename = add_node_action(
@@ -164,26 +159,8 @@ def register(actions: Subparsers) -> None:
     add_quiet_option(rename)
 
 
-def _add_shape(parser: argparse._ActionsContainer) -> None:
-    parser.add_argument(
-        "--cpus", type=_cpus, metavar="N", help="virtual processors (default of a new one: 1)"
-    )
-    parser.add_argument(
-        "--cpu-model",
-        type=_cpu_model,
-        metavar="MODEL",
-        help="auto (the best that all nodes have; default of a new one), x86-64-v2, x86-64-v3, "
-        "x86-64-v4, host or another model of QEMU; flags may follow: Haswell,+pcid",
-    )
-    parser.add_argument(
-        "--memory",
-        type=sizes.memory,
-        metavar="SIZE",
-        help=f"for example 2G, 512M (default of a new one: 1G); {sizes.HELP}",
-    )
-    parser.add_argument(
-        "--display", choices=("vnc", "none"), help="a screen (default of a new one: with --iso)"
-    )
+def _add_hardware(parser: argparse._ActionsContainer) -> None:
+    add_options(parser, "hardware")
     parser.add_argument(
         "--publish",
         action="append",
@@ -192,95 +169,6 @@ def _add_shape(parser: argparse._ActionsContainer) -> None:
         help="port of the host that leads to one of the guest, for this host alone unless an address "
         "is given; may be given again; none: no port",
     )
-
-
-def _add_place(group: argparse._ActionsContainer) -> None:
-    group.add_argument(
-        "--near",
-        action="append",
-        metavar="VM",
-        help="machine that it works with: the same node, or one close to it; may be given again",
-    )
-    group.add_argument(
-        "--away-from",
-        action="append",
-        metavar="VM",
-        help="machine that is not to be on the same node; may be given again",
-    )
-    group.add_argument(
-        "--where",
-        action="append",
-        type=label,
-        metavar="LABEL=VALUE",
-        help="label that the node must have, see orchestration.labels; may be given again",
-    )
-    group.add_argument(
-        "--network-rate",
-        type=rate,
-        metavar="RATE",
-        help="kept free for it of the node's network: 800Mbit, 100M (bytes)",
-    )
-
-
-def _add_policy(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("when it runs")
-    group.add_argument(
-        "--restart",
-        choices=("always", "on-failure", "no"),
-        help="when it is started again after it ended by itself (default of a new one: on-failure)",
-    )
-    group.add_argument(
-        "--autostart",
-        choices=("last", "always", "never"),
-        help="whether it starts with the node; last: if it ran before (default of a new one: last)",
-    )
-    group.add_argument(
-        "--on-node-loss",
-        choices=("restart", "wait"),
-        help="when its node is lost: restart it on another, if all of it lies in shared pools or is "
-        "replicated, or wait for that node (default of a new one: wait)",
-    )
-    group.add_argument(
-        "--replicate",
-        type=interval,
-        metavar="INTERVAL",
-        help="copy what changed on its disks to another node that often: 30s, 5m, 1h; off: no replica "
-        "(default of a new one)",
-    )
-    group.add_argument(
-        "--on-host-shutdown",
-        choices=("migrate", "stay"),
-        help="whether it moves to another node before its host shuts down or reboots, and back "
-        "afterwards (default of a new one: stay)",
-    )
-    group.add_argument(
-        "--after",
-        action="append",
-        metavar="VM",
-        help="machine that is ready before this one is started with the node; may be given again",
-    )
-    group.add_argument(
-        "--ready",
-        type=ready,
-        metavar="started|agent|tcp:PORT",
-        help="when it counts as ready: it started, its guest agent answers, a port of it answers",
-    )
-
-
-def _cpus(text: str) -> int:
-    if not text.isdecimal() or not 1 <= int(text) <= 255:
-        raise argparse.ArgumentTypeError(f"{text!r}: write a whole number from 1 to 255")
-    return int(text)
-
-
-def _cpu_model(text: str) -> str:
-    model = ",".join(part.strip() for part in text.split(","))
-    if not re.fullmatch(r"[A-Za-z0-9._,+=-]{1,200}", model):
-        raise argparse.ArgumentTypeError(
-            f"{text!r}: write one CPU model and its flags, separated by commas, in at most 200 "
-            "characters: x86-64-v3, or Haswell,+pcid"
-        )
-    return model
 
 
 def _disk_or_none(text: str) -> int:
@@ -328,25 +216,8 @@ def create_vm(args: argparse.Namespace) -> int:
 
 def _common(args: argparse.Namespace) -> dict[str, Any]:
     """The request fields that ``create`` and ``edit`` share."""
-    return {
-        "cpus": args.cpus,
-        "cpu_model": args.cpu_model,
-        "memory_bytes": args.memory,
-        "append": args.append,
-        "display": args.display,
-        "publish": None if args.publish is None else [one for some in args.publish for one in some],
-        "restart": args.restart,
-        "autostart": args.autostart,
-        "on_node_loss": args.on_node_loss,
-        "replicate_seconds": args.replicate,
-        "on_host_shutdown": args.on_host_shutdown,
-        "after": args.after,
-        "ready": args.ready,
-        "near": args.near,
-        "away_from": args.away_from,
-        "where": None if args.where is None else dict(args.where),
-        "network_bps": None if args.network_rate is None else args.network_rate * 8,
-    }
+    ports = None if args.publish is None else [one for some in args.publish for one in some]
+    return given_settings(args) | {"publish": ports}
 
 
 def _given(body: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.requests import LONGEST_CPU_MODEL, CreateVm, EditVm, OfVm
+from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
 from novacron.orchestration.scheduler.candidates import (
     fleet,
@@ -45,6 +45,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.cpu_models import invalid_model, spell_model
+from novacron.vm.settings import LONGEST_CPU_MODEL
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision

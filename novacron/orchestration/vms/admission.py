@@ -433,8 +433,8 @@ async def check_ports(machine: Vm, others: Iterable[Vm], before: Vm | None = Non
       VmInvalidError: the address is none of this host.
       VmConflictError: a port is taken; says by whom.
     """
-    wanted = [port for nic in machine.nics for port in nic.publish]
-    held = [port for nic in before.nics for port in nic.publish] if before else []
+    wanted = machine.published_ports()
+    held = before.published_ports() if before else []
     for index, port in enumerate(wanted):
         if any(_meet(port, other) for other in wanted[:index]):
             raise VmInvalidError(
@@ -444,7 +444,7 @@ async def check_ports(machine: Vm, others: Iterable[Vm], before: Vm | None = Non
             )
         for other in others:
             if other.id != machine.id and any(
-                _meet(port, theirs) for nic in other.nics for theirs in nic.publish
+                _meet(port, theirs) for theirs in other.published_ports()
             ):
                 raise VmConflictError(
                     f"cannot publish {_named(port)} for {machine.name}",

@@ -1,16 +1,18 @@
-"""From what an operator asked for to the complete description that is kept."""
+"""From a request to create or edit a VM to the record that is stored."""
 
 from __future__ import annotations
 
 import secrets
+from typing import Any
 
-from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.text import readable
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL, FIRST_DISK_SLOT, LAST_DISK_SLOT, SEED_SLOT
+from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Image, Nic, Vm, new_id
 
 CDROM_UNIT = 1
@@ -59,19 +61,18 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
         )
     if image is not None or kernel is not None or wanted.ssh_keys or wanted.user_data:
         disks.append(_seed(wanted.pool, id))
-    return Vm(
+    settings = _given_settings(wanted, inventory)
+    settings.setdefault("cpu_model", CPU_MODEL)
+    settings.setdefault("display", "vnc" if medium else "none")
+    settings["append"] = wanted.append or ("console=ttyS0" if kernel else "")
+    vm = Vm(
+        **settings,
         id=id,
         name=wanted.name,
         pool=wanted.pool,
-        cpus=wanted.cpus,
-        memory_bytes=wanted.memory_bytes // MIB * MIB,
         machine_type=machine_type,
-        cpu_model=wanted.cpu_model or CPU_MODEL,
-        firmware=wanted.firmware,
         kernel=kernel.id if kernel else None,
         initrd=initrd.id if initrd else None,
-        append=wanted.append or ("console=ttyS0" if kernel else ""),
-        display=wanted.display or ("vnc" if medium else "none"),
         disks=tuple(disks),
         nics=(
             Nic(
@@ -84,22 +85,54 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
         image=(image or medium or kernel).name if image or medium or kernel else None,  # type: ignore[union-attr]
         ssh_keys=tuple(key for text in wanted.ssh_keys for key in read_ssh_key(text)),
         user_data=check_user_data(wanted.user_data) if wanted.user_data else "",
-        restart=wanted.restart,
-        autostart=wanted.autostart,
-        after=tuple(inventory.machine(name).name for name in wanted.after),
-        ready=wanted.ready,
-        near=wanted.near,
-        away_from=wanted.away_from,
-        where=wanted.where,
-        network_bps=wanted.network_bps,
-        on_node_loss=wanted.on_node_loss,
-        replicate_seconds=wanted.replicate_seconds,
-        on_host_shutdown=wanted.on_host_shutdown,
+    )
+    return inventory.with_current_names(vm)
+
+
+def edited(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
+    """*vm* as *request* would leave it.
+
+    Raises VmNotFoundError, VmInvalidError: ``after`` names no VM of this node.
+    """
+    changes = _given_settings(request, inventory)
+    if request.name is not None:
+        changes["name"] = request.name
+    if request.publish is not None and vm.nics:
+        ports = tuple(port.stored() for port in request.publish)
+        changes["nics"] = (vm.nics[0].model_copy(update={"publish": ports}), *vm.nics[1:])
+    if request.eject:
+        changes["disks"] = tuple(disk for disk in vm.disks if disk.kind != "cdrom")
+    # A name that is given now means the VM that has it now.
+    given = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
+    changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in given}
+    return inventory.with_current_names(vm.model_copy(update=changes))
+
+
+def needs_restart(before: Vm, after: Vm) -> bool:
+    """Whether a running VM takes some of an edit only when it restarts."""
+    return (
+        before.nics != after.nics
+        or before.disks != after.disks
+        or any(
+            one.needs_restart(getattr(after, name))
+            for name, one in SETTINGS.items()
+            if getattr(before, name) != getattr(after, name)
+        )
     )
 
 
+def _given_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:
+    """The settings in *request*, as they are stored."""
+    given = request.model_dump(include=set(SETTINGS), exclude_none=True)
+    if "memory_bytes" in given:
+        given["memory_bytes"] -= given["memory_bytes"] % MIB
+    if "after" in given:
+        given["after"] = tuple(inventory.machine(reference).name for reference in given["after"])
+    return given
+
+
 def new_mac() -> str:
-    """A random address in QEMU's own range: two machines of a cluster meet once in thousands of years."""
+    """A random address in QEMU's range. It has only 24 random bits: among 1,000 VMs, two collide in 3 %."""
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 

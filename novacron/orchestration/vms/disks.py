@@ -11,6 +11,7 @@ from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.vms.blueprint import free_slot
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.survival import check_survives
 from novacron.text import readable
 from novacron.vm.errors import VmConflictError, VmInvalidError
@@ -155,11 +156,15 @@ class Disks:
                 else "it starts from there",
                 remedy=f"delete the machine if nobody needs it: novacron vm delete {machine.name}",
             )
+        if disk.kind == "disk":
+            check_unprotected(machine, f"remove the disk {disk.name} of {machine.name}")
         return await self._submit("vm.disk.remove", machine, caller, disk=disk.id)
 
     async def _remove(self, running: TaskContext) -> None:
         machine = self._inventory.machine(running.task.arguments["id"])
         disk = _by_id(machine, running.task.arguments["disk"])
+        if disk.kind == "disk":
+            check_unprotected(machine, f"remove the disk {disk.name} of {machine.name}")
         guest = await self._layers.guest(machine.id)
         rest = tuple(one for one in machine.disks if one.id != disk.id)
         changed = machine.model_copy(update={"disks": rest})

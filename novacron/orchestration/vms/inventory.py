@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import json
+import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
 import trio
+from pydantic import ValidationError
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
 from novacron.orchestration.references import find
+from novacron.orchestration.vms.relations import with_current_names, without_dependency
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
+from novacron.vm.versions import SPEC_VERSION, check_receiver
 
+log = logging.getLogger("novacron.vm")
+
+_STATUS_OF_ANY_VERSION = {"wanted", "restart_needed"}
+"""The fields that may change in a record of a later release, so that its VM can be stopped."""
 _KINDS = {
     "disk": ("a disk image", "--image"),
     "iso": ("an installation medium", "--iso"),
@@ -36,14 +45,35 @@ class Inventory:
         self._machines: dict[str, Vm] = {}
         self._images: dict[str, Image] = {}
         self._writing = trio.Lock()
+        self._newer: dict[str, dict[str, Any]] = {}
+        """The records of a later release as it stored them, by id."""
+        self._remote_names: Mapping[str, str] = {}
 
     async def open(self) -> None:
         for body in await self._records.load("machine"):
-            machine = Vm.model_validate_json(body)
-            self._machines[machine.id] = machine
+            self._load(body)
+        # Earlier releases stored only names. The ids are saved with each VM's next change.
+        self._machines.update({vm.id: vm for vm in self._outdated(self._names())})
         for body in await self._records.load("image"):
             image = Image.model_validate_json(body)
             self._images[image.id] = image
+
+    def _load(self, body: str) -> None:
+        stored = json.loads(body)
+        newer = stored.get("spec_version", SPEC_VERSION) > SPEC_VERSION
+        if newer:
+            self._newer[stored["id"]] = stored
+            log.error(
+                "a later release stored this VM: upgrade the node to start or change it",
+                extra={"vm": stored["name"]},
+            )
+        try:
+            vm = Vm.model_validate(stored)
+        except ValidationError:
+            if not newer:
+                raise
+        else:
+            self._machines[vm.id] = vm
 
     # --- Machines --------------------------------------------------------------------------------
 
@@ -66,9 +96,18 @@ class Inventory:
                     remedy=f"choose another name; `novacron vm show {machine.name}` shows that one",
                 )
 
-    def to_record(self, machine: Vm) -> Put:
-        """The change that keeps *machine*, for :meth:`cache` to follow once it is made."""
-        return Put("machine", machine.id, machine.name, machine.model_dump_json())
+    def to_record(self, vm: Vm) -> Put:
+        """The change that saves *vm*, for :meth:`cache` to follow once it is made.
+
+        Raises VmUnavailableError: it would drop what a later release has stored.
+        """
+        stored, known = self._newer.get(vm.id), self._machines.get(vm.id)
+        status = vm.model_dump(include=_STATUS_OF_ANY_VERSION)
+        if stored is not None and known is not None and known.model_copy(update=status) == vm:
+            return Put("machine", vm.id, vm.name, json.dumps(stored | status))
+        if vm.spec_version > SPEC_VERSION:
+            check_receiver(vm, SPEC_VERSION, f"cannot change {vm.name}", "this node")
+        return Put("machine", vm.id, vm.name, vm.model_dump_json())
 
     def cache(self, machine: Vm) -> None:
         self._machines[machine.id] = machine
@@ -104,15 +143,27 @@ class Inventory:
             return await self._write(change(self.machine(id)), store or self._records.apply)
 
     async def _write(self, vm: Vm, store: Store) -> Vm:
+        before = self._machines.get(vm.id)
+        referrers: list[Vm] = []
+        if before is not None and before.name != vm.name:
+            names = self._names() | {vm.id: vm.name}
+            vm = with_current_names(vm, names)
+            referrers = [other for other in self._outdated(names) if other.id != vm.id]
+        try:
+            await self._write_all([vm, *referrers], store)
+        except DatabaseConflictError:
+            self.check_name(vm.name, vm.id)
+            raise
+        return vm
+
+    async def _write_all(self, vms: Collection[Vm], store: Store) -> None:
+        if not vms:
+            return
         # Cancelled between the two, the file and the cache would differ.
         with trio.CancelScope(shield=True):
-            try:
-                await store(self.to_record(vm))
-            except DatabaseConflictError:
-                self.check_name(vm.name, vm.id)
-                raise
-            self.cache(vm)
-        return vm
+            await store(*map(self.to_record, vms))
+            for vm in vms:
+                self.cache(vm)
 
     async def drop(self, id: str) -> None:
         """Harmless when there is none."""
@@ -124,6 +175,36 @@ class Inventory:
         machine = self._machines.pop(id, None)
         if machine is not None:
             self._on_change("vm", id, machine.name)
+
+    # --- References between VMs ------------------------------------------------------------------
+
+    def with_current_names(self, vm: Vm) -> Vm:
+        """*vm* with its references bound to the VMs that are known now."""
+        return with_current_names(vm, self._names())
+
+    async def follow_names(self, remote_names: Mapping[str, str]) -> None:
+        """Bring all references up to date. *remote_names*: of the other nodes' VMs, by id."""
+        self._remote_names = remote_names
+        async with self._writing:
+            await self._write_all(self._outdated(self._names()), self._records.apply)
+
+    async def forget_dependency(self, deleted_id: str) -> None:
+        """No VM starts after this one any more, nor after a new one of its name."""
+        async with self._writing:
+            changed = self._changed_by(lambda vm: without_dependency(vm, deleted_id))
+            await self._write_all(changed, self._records.apply)
+
+    def _names(self) -> dict[str, str]:
+        """By id. Local VMs come first, and their own names count."""
+        local = {id: vm.name for id, vm in self._machines.items()}
+        return local | {id: name for id, name in self._remote_names.items() if id not in local}
+
+    def _outdated(self, names: Mapping[str, str]) -> list[Vm]:
+        return self._changed_by(lambda vm: with_current_names(vm, names))
+
+    def _changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
+        related = [vm for vm in self._machines.values() if vm.after or vm.near or vm.away_from]
+        return [new for vm in related if vm.id not in self._newer and (new := change(vm)) is not vm]
 
     # --- Images ----------------------------------------------------------------------------------
 

@@ -8,9 +8,11 @@ from collections.abc import Collection
 import trio
 
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import ending
 from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.views import summary
 from novacron.vm.cloud_init.seed import seed_files, write_seed
 from novacron.vm.hypervisor import Hypervisor
@@ -34,7 +36,9 @@ class Provisioner:
         power: Power,
         tasks: Tasks,
         bridges: tuple[str, ...],
+        admission: Admission,
     ) -> None:
+        self._admission = admission
         self._bridges = bridges
         self._inventory = inventory
         self._pools = pools
@@ -82,7 +86,7 @@ class Provisioner:
 
     async def _create(self, running: TaskContext) -> None:
         machine = Vm.model_validate(running.task.arguments["machine"])
-        self._inventory.check_name(machine.name)
+        await self._admission.admit(machine, Purpose.CREATE, runs=running.task.arguments["start"])
         # On record from here on: its name is taken, and a list shows it.
         await running.undo_with("remove_machine", self._inventory.to_record(machine), id=machine.id)
         self._inventory.cache(machine)
@@ -121,7 +125,10 @@ class Provisioner:
     async def _delete(self, running: TaskContext) -> None:
         id = running.task.arguments["id"]
         machine = self._inventory.machines.get(id)
+        if machine is not None:
+            check_unprotected(machine, f"delete {machine.name}")
         await self.remove(id)
+        await self._inventory.forget_dependency(id)
         await running.commit(*([ending(machine)] if machine else ()))
 
     async def remove(self, id: str) -> None:

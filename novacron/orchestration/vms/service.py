@@ -3,8 +3,10 @@ whole before anything is made; what takes time, or has effects on disk, becomes 
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Sequence
+from functools import partial
 
 import trio
 
@@ -16,9 +18,9 @@ from novacron.orchestration.requests import (
     OfVm,
 )
 from novacron.orchestration.tasks.queue import Task, Tasks
-from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.archives import Archives
-from novacron.orchestration.vms.blueprint import describe
+from novacron.orchestration.vms.blueprint import describe, edited, needs_restart
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.disks import Disks
@@ -27,34 +29,20 @@ from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import PowerCommands
+from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.snapshots import Snapshots
-from novacron.orchestration.vms.survival import check_survives
 from novacron.orchestration.vms.views import details, summary
-from novacron.units import MIB
 from novacron.vm.errors import (
     VmConflictError,
     VmNotFoundError,
 )
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools
 
-_AT_ONCE = {
-    "name",
-    "restart",
-    "autostart",
-    "after",
-    "ready",
-    "near",
-    "away_from",
-    "where",
-    "network_bps",
-    "on_node_loss",
-    "on_host_shutdown",
-    "replicate_seconds",
-}
-"""The fields that may change while a machine runs."""
+
+class _ChangedMeanwhileError(Exception):
+    """The VM was changed while an edit was checked, which has to begin again."""
 
 
 class Machines:
@@ -75,13 +63,11 @@ class Machines:
         commands: PowerCommands,
         access: GuestAccess,
         node_name: str,
-        pools: Pools,
         fence: Fence,
     ) -> None:
         self._node = {"node": node_name}
         self._fence = fence
         self._inventory = inventory
-        self._pools = pools
         self._hypervisor = hypervisor
         self._power = power
         self._admission = admission
@@ -176,32 +162,16 @@ class Machines:
             model = await checked_cpu_model(self._hypervisor, wanted.cpu_model)
             wanted = wanted.model_copy(update={"cpu_model": model})
         machine = describe(wanted, self._inventory, machine_type or facts.qemu.machine_type)
-        self._check_apart(machine)
-        check_survives(machine, self._inventory.images, self._pools.all())
-        self._admission.check_size(machine)
-        if wanted.start:
-            self._admission.check_room(machine, self._power.running())
-            await check_ports(machine, self._power.running())
-        await self._provisioner.check(machine)
+        await self._admission.admit(machine, Purpose.CREATE, runs=wanted.start)
         return await self._provisioner.create(machine, start=wanted.start, caller=caller)
 
     def check_new(self, name: str) -> None:
         """Raises VmConflictError: no new machine may come here, or none of that name."""
-        self._admission.check_cordon(name)
-        self._inventory.check_name(name)
-
-    def _check_apart(self, machine: Vm) -> None:
-        """Raises VmConflictError: it is to be on another node than one that is here."""
-        for other in self._inventory.machines.values():
-            if other.name in machine.away_from or machine.name in other.away_from:
-                raise VmConflictError(
-                    f"cannot put {machine.name} on this node",
-                    why=f"{other.name} is here, and the two keep away from each other",
-                    remedy="choose another node with --on",
-                )
+        self._admission.check_new(name)
 
     async def delete(self, wanted: DeleteVm, caller: str) -> Task:
         machine = self._inventory.machine(wanted.vm)
+        check_unprotected(machine, f"delete {machine.name}")
         if machine.id in self._power.guests and not wanted.force:
             raise VmConflictError(
                 f"{machine.name} is running",
@@ -209,53 +179,39 @@ class Machines:
             )
         return await self._provisioner.delete(machine, caller=caller)
 
-    async def edit(self, wanted: EditVm) -> JsonObject:
-        """Change the description. What a running machine takes only at its next start is said."""
-        if wanted.cpu_model is not None:
-            # First: the VM may change while QEMU is asked.
-            model = await checked_cpu_model(self._hypervisor, wanted.cpu_model)
-            wanted = wanted.model_copy(update={"cpu_model": model})
-        machine = self._inventory.machine(wanted.vm)
-        self._check_idle(machine)
-        given = wanted.model_dump(exclude={"vm", "eject", "publish", "after"}, exclude_none=True)
-        changes = {key: value for key, value in given.items() if value != getattr(machine, key)}
-        if "memory_bytes" in changes:
-            changes["memory_bytes"] = changes["memory_bytes"] // MIB * MIB
-        if "name" in changes:
-            self._inventory.check_name(changes["name"], machine.id)
-        if wanted.after is not None:
-            changes["after"] = tuple(self._inventory.machine(name).name for name in wanted.after)
-        if wanted.publish is not None:
-            nics = self._published(machine, wanted)
-            if nics != machine.nics:
-                changes["nics"] = nics
-        if wanted.eject:
-            changes["disks"] = tuple(disk for disk in machine.disks if disk.kind != "cdrom")
-        changed = machine.model_copy(update=changes)
-        self._admission.check_size(changed)
-        if changes.keys() & {"on_node_loss", "replicate_seconds"}:
-            check_survives(changed, self._inventory.images, self._pools.all())
-        running = machine.id in self._power.guests
-        if wanted.publish is not None:
-            # A machine that runs holds its own ports.
-            await check_ports(changed, self._power.running(), machine if running else None)
-        # A QEMU that was started to outlive the launcher would do so unwatched.
-        unbound = changes.get("on_node_loss") == "restart"
-        if running and (unbound or changes.keys() - _AT_ONCE):
-            changed = changed.model_copy(update={"restart_needed": True})
-        await self._inventory.save(changed)
-        if "name" in changes:
-            self._power.renamed(machine.id, changed.name)
-        await self._fence.share(changed)
-        return await self.view(machine.id)
+    async def edit(self, request: EditVm) -> JsonObject:
+        """Change a VM's spec. The view says whether a running VM has to restart for it.
 
-    def _published(self, machine: Vm, wanted: EditVm) -> tuple[object, ...]:
-        assert wanted.publish is not None
-        ports = tuple(port.stored() for port in wanted.publish)
-        return tuple(
-            nic.model_copy(update={"publish": ports if index == 0 else nic.publish})
-            for index, nic in enumerate(machine.nics)
-        )
+        Raises VmError: it is refused, and nothing was changed.
+        """
+        id = self._inventory.machine(request.vm).id
+        if request.cpu_model is not None:
+            model = await checked_cpu_model(self._hypervisor, request.cpu_model)
+            request = request.model_copy(update={"cpu_model": model})
+        while True:
+            before = self._inventory.machine(id)
+            self._check_idle(before)
+            after = edited(before, request, self._inventory)
+            await self._admission.admit(after, Purpose.EDIT, before=before)
+            with contextlib.suppress(_ChangedMeanwhileError):
+                saved = await self._inventory.modify(id, partial(self._replace, before, after))
+                break
+        # A start that began during the write has read the old spec.
+        if needs_restart(before, after) and self._tasks.busy(id) and not saved.restart_needed:
+            saved = await self._inventory.update(id, restart_needed=True)
+        if saved.name != before.name:
+            self._power.renamed(id, saved.name)
+        await self._fence.share(saved)
+        return await self.view(id)
+
+    def _replace(self, before: Vm, after: Vm, current: Vm) -> Vm:
+        """*after*, if what admission has judged still holds at the moment of saving."""
+        if current != before:
+            raise _ChangedMeanwhileError
+        self._check_idle(current)
+        if current.id in self._power.guests and needs_restart(before, after):
+            return after.model_copy(update={"restart_needed": True})
+        return after
 
     async def pause(self, request: OfVm) -> JsonObject:
         await self._commands.pause(request)

@@ -8,6 +8,7 @@ from novacron.component import JsonObject
 from novacron.orchestration.vms.power import Power
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Vm
 
 _DOING = {
@@ -30,27 +31,16 @@ def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObjec
         "name": machine.name,
         "state": guest.state if guest else _DOING.get(busy, "stopped"),
         "why": guest.why if guest else "",
-        "cpus": machine.cpus,
-        "memory_bytes": machine.memory_bytes,
         "image": machine.image,
         "addresses": list(guest.addresses) if guest else [],
-        "publish": [port.model_dump() for nic in machine.nics for port in nic.publish],
+        "publish": [port.model_dump() for port in machine.published_ports()],
         "uptime_seconds": None if started is None else max(0.0, time.time() - started),
         "started_at": started,
         "pid": guest.process.pid if guest else None,
         "accelerator": accelerator if guest else None,
         "wanted": machine.wanted,
         "restart_needed": machine.restart_needed and guest is not None,
-        "restart": machine.restart,
-        "autostart": machine.autostart,
-        "after": list(machine.after),
-        "ready": machine.ready,
-        "near": list(machine.near),
-        "away_from": list(machine.away_from),
-        "where": machine.where,
-        "network_bps": machine.network_bps,
-        "on_node_loss": machine.on_node_loss,
-        "on_host_shutdown": machine.on_host_shutdown,
+        **_settings(machine, listed=True),
         "replicate_seconds": machine.replicate_seconds or None,
         "taken_from": machine.taken.node_name if machine.taken else None,
         "taken_at": machine.taken.at if machine.taken else None,
@@ -87,16 +77,20 @@ def details(machine: Vm, guest: Guest | None, used: dict[str, int], directory: s
             }
             for snapshot in machine.snapshots
         ],
-        "firmware": machine.firmware,
+        **_settings(machine, listed=False),
         "machine_type": machine.machine_type,
-        "cpu_model": machine.cpu_model,
         "kernel": machine.kernel,
         "initrd": machine.initrd,
-        "append": machine.append,
-        "display": machine.display,
         "console_log": f"{directory}/{CONSOLE_LOG}",
         "sockets": {
             "monitor": f"{directory}/{OPERATORS_MONITOR}" if guest else None,
             "screen": f"{directory}/{SCREEN}" if guest and machine.display == "vnc" else None,
         },
     }
+
+
+def _settings(vm: Vm, *, listed: bool) -> JsonObject:
+    values = {
+        name: getattr(vm, name) for name in SETTINGS if SETTINGS[name].setting.listed == listed
+    }
+    return {name: list(one) if isinstance(one, tuple) else one for name, one in values.items()}

@@ -1,10 +1,11 @@
 """Answer records of the operations on machines, images and tasks."""
 
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
-from pydantic import Field
+from pydantic import Field, create_model
 
 from novacron.api.operations.answers.answer import Answer
+from novacron.vm.settings import SETTINGS
 
 
 class PublishedPortView(Answer):
@@ -41,7 +42,32 @@ class ReplicaList(Answer):
     replicas: list[HeldReplica]
 
 
-class VmSummary(Answer):
+def _settings(model: str, *, listed: bool) -> type[Answer]:
+    """The fields of the VM's settings that a list shows, or of the others."""
+    fields: dict[str, Any] = {}
+    for name, one in SETTINGS.items():
+        if one.setting.listed != listed:
+            continue
+        kind, default = one.type, one.default
+        if get_origin(kind) is tuple:
+            kind, default = list[get_args(kind)[0]], list(default)  # type: ignore[misc]
+        given = ... if one.setting.in_every_release else default
+        fields[name] = (kind, Field(given, description=one.setting.in_view))
+    return create_model(model, __base__=Answer, **fields)
+
+
+if TYPE_CHECKING:
+
+    class _ListedSettings(Answer): ...
+
+    class _OtherSettings(Answer): ...
+
+else:
+    _ListedSettings = _settings("_ListedSettings", listed=True)
+    _OtherSettings = _settings("_OtherSettings", listed=False)
+
+
+class VmSummary(_ListedSettings):
     """A virtual machine in short."""
 
     id: str = Field(description="Never changes.")
@@ -60,8 +86,6 @@ class VmSummary(Answer):
         description="What it is doing. unresponsive: it runs, and its QEMU does not answer. unknown: it is on another node, which does not answer."
     )
     why: str = Field(description="Why it is in this state, where that is worth a word; else empty.")
-    cpus: int = Field(description="Virtual processors.")
-    memory_bytes: int
     image: str | None = Field(description="Name of the image it was created from.")
     addresses: list[str] = Field(description="IP addresses of the guest, as far as known.")
     publish: list[PublishedPortView] = Field(
@@ -75,27 +99,9 @@ class VmSummary(Answer):
     restart_needed: bool = Field(
         False, description="Whether a change to it waits for the next start."
     )
-    restart: Literal["always", "on-failure", "no"] = Field(
-        description="When it is started again after it ended by itself."
-    )
-    autostart: Literal["last", "always", "never"] = Field(
-        description="Whether it is started with the node. last: if it ran when the node went down."
-    )
-    after: list[str] = Field(description="Machines that are ready before it is started.")
-    ready: str = Field(description="When it counts as ready: started, agent or tcp:PORT.")
-    near: list[str] = Field([], description="Machines that it works with.")
-    away_from: list[str] = Field([], description="Machines that are not to be on the same node.")
-    where: dict[str, str] = Field({}, description="Labels that its host must have.")
-    network_bps: int = Field(0, description="What is kept free for it of its host's network.")
-    on_node_loss: Literal["restart", "wait"] = Field(
-        "wait", description="What becomes of it when its node is lost. restart: another starts it."
-    )
     exposed: str = Field(
         "",
         description="Why no other node would start it now, although on_node_loss is restart; else empty.",
-    )
-    on_host_shutdown: Literal["migrate", "stay"] = Field(
-        "stay", description="Whether it moves to another node before its host shuts down."
     )
     replicate_seconds: int | None = Field(
         None, description="How often its disks are copied to another node; null: never."
@@ -152,22 +158,18 @@ class Sockets(Answer):
     screen: str | None = Field(description="VNC.")
 
 
-class Vm(VmSummary):
+class Vm(VmSummary, _OtherSettings):
     """A virtual machine, whole."""
 
     disks: list[DiskView]
     nics: list[NicView]
     snapshots: list[SnapshotView]
-    firmware: Literal["bios", "uefi"]
     machine_type: str = Field(
         "",
         description="QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it.",
     )
-    cpu_model: str = Field("", description="QEMU's CPU model, with its flags.")
     kernel: str | None = Field(description="Id of the image that is started directly.")
     initrd: str | None = Field(description="Id of the image with its initial file system.")
-    append: str = Field(description="The kernel's command line.")
-    display: Literal["none", "vnc"]
     possible_loss_seconds: float | None = Field(
         None,
         description="The age of its replica: what it wrote in that time would be lost with its node.",

@@ -1,0 +1,83 @@
+"""The options of ``vm create`` and ``vm edit`` that :mod:`novacron.vm.settings` declares."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Literal, get_args, get_origin
+
+from novacron.cli import sizes
+from novacron.cli.dwcp.transfer_arguments import rate
+from novacron.cli.vm.arguments import interval, label, ready
+from novacron.vm.settings import LONGEST_CPU_MODEL, SETTINGS, Declaration, Group
+
+
+def add_options(container: argparse._ActionsContainer, group: Group) -> None:
+    """Add the options of *group*. One that is not given is None."""
+    for one in SETTINGS.values():
+        option = one.setting.option
+        if option is None or option.group != group:
+            continue
+        how = _parsing(one)
+        if option.metavar:
+            how["metavar"] = option.metavar
+        help = f"{option.help}; {sizes.HELP}" if option.metavar == "SIZE" else option.help
+        container.add_argument(option.flag, dest=one.name, help=help, **how)
+
+
+def given_settings(args: argparse.Namespace) -> dict[str, Any]:
+    """The request fields of the options that were given."""
+    found = {}
+    for one in SETTINGS.values():
+        if one.setting.option is not None and (value := getattr(args, one.name)) is not None:
+            found[one.name] = dict(value) if get_origin(one.type) is dict else value
+    return found
+
+
+def _parsing(one: Declaration) -> dict[str, Any]:
+    """The arguments of ``add_argument`` that follow from the setting's type."""
+    kind = get_origin(one.type) or one.type
+    if kind is bool:
+        return {"action": argparse.BooleanOptionalAction}
+    if kind is Literal:
+        return {"choices": get_args(one.type), "type": str.lower}
+    by_type: Mapping[Any, Callable[[str], Any]] = {
+        int: partial(_whole_number, one.setting.limits),
+        float: float,
+        dict: label,
+    }
+    parse = _PARSERS.get(one.name) or by_type.get(kind, str)
+    return {"type": parse, "action": "append" if kind in (tuple, dict) else "store"}
+
+
+def _whole_number(limits: Mapping[str, int], text: str) -> int:
+    least, most = limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1)
+    if not text.isdecimal() or not least <= int(text) <= most:
+        raise argparse.ArgumentTypeError(f"{text!r}: write a whole number from {least} to {most}")
+    return int(text)
+
+
+def _cpu_model(text: str) -> str:
+    model = ",".join(part.strip() for part in text.split(","))
+    if not re.fullmatch(SETTINGS["cpu_model"].setting.limits["pattern"], model):
+        raise argparse.ArgumentTypeError(
+            f"{text!r}: write one CPU model and its flags, separated by commas, in at most "
+            f"{LONGEST_CPU_MODEL} characters: x86-64-v3, or Haswell,+pcid"
+        )
+    return model
+
+
+def _bits_per_second(text: str) -> int:
+    return rate(text) * 8
+
+
+_PARSERS: Mapping[str, Callable[[str], Any]] = {
+    "cpu_model": _cpu_model,
+    "memory_bytes": sizes.memory,
+    "network_bps": _bits_per_second,
+    "ready": ready,
+    "replicate_seconds": interval,
+}
+"""For settings that people write otherwise than the API takes them, as with a unit."""

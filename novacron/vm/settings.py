@@ -1,0 +1,346 @@
+"""The settings of a VM, each declared once.
+
+A field here becomes part of the stored spec, of the requests that create and edit a VM and of its view (and
+so of OpenAPI and gRPC), and an option of ``vm create`` and ``vm edit``. Give a new one ``Since``.
+
+The command line imports this module, so it must not import pydantic.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Annotated, Any, Final, Literal, get_args, get_type_hints
+
+from novacron.record import Record
+from novacron.units import MIB
+from novacron.vm.versions import Since
+
+NAME_PATTERN: Final = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
+"""A host name's label, and dots: the guest is given it as its host name."""
+REFERENCE_LIMITS: Final[Mapping[str, Any]] = {
+    "min_length": 1,
+    "max_length": 128,
+    "pattern": r"^[A-Za-z0-9._-]+$",
+}
+"""Of a name, an id, or the first four or more characters of an id."""
+MAX_REPLICATION_INTERVAL_SECONDS: Final = 7 * 86400
+LONGEST_CPU_MODEL: Final = 200
+
+Group = Literal["hardware", "placement", "policy"]
+
+
+class Option(Record):
+    """A setting on the command line. Its type decides how it is parsed; a bool also gets ``--no-…``."""
+
+    flag: str
+    help: str
+    group: Group = "policy"
+    metavar: str | None = None
+
+
+class Setting:
+    """What the interfaces need to know of a setting, beside its type and default.
+
+    Args:
+      description: For the API. *in_edit* and *in_view* replace it there.
+      item_limits: Like *limits*, for each item of a list.
+      initial: The default of a new VM, where the stored field has none.
+      restart_for: Values that a running VM takes only when it restarts. Hardware always waits for that.
+      in_every_release: Whether the views of all releases have it; clients may rely on no other.
+      limits: What requests may give, as pydantic's ``Field`` takes it. Stored values are not checked.
+    """
+
+    def __init__(
+        self,
+        description: str,
+        option: Option | None = None,
+        *,
+        in_edit: str = "",
+        in_view: str = "",
+        item_limits: Mapping[str, Any] | None = None,
+        initial: object = None,
+        editable: bool = True,
+        listed: bool = True,
+        restart_for: Collection[object] = (),
+        in_every_release: bool = False,
+        **limits: Any,
+    ) -> None:
+        self.description = description
+        self.option = option
+        self.in_edit = in_edit or description
+        self.in_view = in_view or description
+        self.item_limits = item_limits
+        self.initial = initial
+        self.editable = editable
+        self.listed = listed
+        """Whether a list of VMs shows it, and not only the view of one."""
+        self.restart_for = restart_for
+        self.in_every_release = in_every_release
+        self.limits = limits
+
+
+class HardwareSettings:
+    """What QEMU takes when it starts. A snapshot keeps these, and a restore brings them back."""
+
+    cpus: Annotated[
+        int,
+        Setting(
+            "Number of vCPUs.",
+            Option("--cpus", "number of vCPUs (default of a new one: 1)", "hardware", "N"),
+            in_every_release=True,
+            ge=1,
+            le=255,
+        ),
+    ] = 1
+    cpu_model: Annotated[
+        str,
+        Setting(
+            "CPU model: auto (the best that all nodes have), x86-64-v2, x86-64-v3, x86-64-v4, host or "
+            "another model of QEMU, in any letter case. Flags may follow, as in Haswell,+pcid.",
+            Option(
+                "--cpu-model",
+                "auto (the best that all nodes have; default of a new one), x86-64-v2, x86-64-v3, "
+                "x86-64-v4, host or another model of QEMU; flags may follow: Haswell,+pcid",
+                "hardware",
+                "MODEL",
+            ),
+            in_view="QEMU's CPU model, with its flags.",
+            listed=False,
+            pattern=rf"^[A-Za-z0-9._,+=-]{{1,{LONGEST_CPU_MODEL}}}$",
+        ),
+    ] = ""
+    memory_bytes: Annotated[
+        int,
+        Setting(
+            "Memory, in bytes.",
+            Option(
+                "--memory", "for example 2G, 512M (default of a new one: 1G)", "hardware", "SIZE"
+            ),
+            initial=1024 * MIB,
+            in_every_release=True,
+            ge=32 * MIB,
+            lt=2**48,
+        ),
+    ]
+    firmware: Annotated[
+        Literal["bios", "uefi"],
+        Setting("What the VM starts with.", editable=False, listed=False, in_every_release=True),
+    ] = "bios"
+    append: Annotated[
+        str,
+        Setting(
+            "The kernel's command line.",
+            Option("--append", "the kernel's command line", "hardware", "TEXT"),
+            listed=False,
+            in_every_release=True,
+            max_length=2000,
+        ),
+    ] = ""
+    display: Annotated[
+        Literal["none", "vnc"],
+        Setting(
+            "Whether it has a screen.",
+            Option("--display", "a screen (default of a new one: with --iso)", "hardware"),
+            listed=False,
+            in_every_release=True,
+        ),
+    ] = "none"
+
+
+class PolicySettings:
+    """How the nodes treat a VM. A change applies at once."""
+
+    restart: Annotated[
+        Literal["always", "on-failure", "no"],
+        Setting(
+            "When it is started again after it ended by itself.",
+            Option(
+                "--restart",
+                "when it is started again after it ended by itself (default of a new one: on-failure)",
+            ),
+            in_every_release=True,
+        ),
+    ] = "on-failure"
+    autostart: Annotated[
+        Literal["last", "always", "never"],
+        Setting(
+            "Whether it is started with the node. last: if it ran when the node went down.",
+            Option(
+                "--autostart",
+                "whether it starts with the node; last: if it ran before (default of a new one: last)",
+            ),
+            in_edit="Whether it is started with the node.",
+            in_every_release=True,
+        ),
+    ] = "last"
+    after: Annotated[
+        tuple[str, ...],
+        Setting(
+            "VMs that are ready before it is started with the node.",
+            Option(
+                "--after",
+                "VM that is ready before this one is started with the node; may be given again",
+                metavar="VM",
+            ),
+            in_edit="All VMs that are ready before it is started.",
+            in_view="VMs that are ready before it is started.",
+            in_every_release=True,
+            item_limits=REFERENCE_LIMITS,
+            max_length=64,
+        ),
+    ] = ()
+    ready: Annotated[
+        str,
+        Setting(
+            "When it counts as ready: started, agent (the guest agent answers), or tcp:PORT (the guest "
+            "answers there).",
+            Option(
+                "--ready",
+                "when it counts as ready: it started, its guest agent answers, a port of it answers",
+                metavar="started|agent|tcp:PORT",
+            ),
+            in_edit="When it counts as ready.",
+            in_view="When it counts as ready: started, agent or tcp:PORT.",
+            in_every_release=True,
+            pattern=r"^(started|agent|tcp:[0-9]{1,5})$",
+        ),
+    ] = "started"
+    near: Annotated[
+        tuple[str, ...],
+        Setting(
+            "VMs that it works with: it goes to the same node, or one close to it.",
+            Option(
+                "--near",
+                "VM that it works with: the same node, or one close to it; may be given again",
+                "placement",
+                "VM",
+            ),
+            in_edit="All VMs that it works with.",
+            in_view="VMs that it works with.",
+            item_limits={"pattern": NAME_PATTERN},
+            max_length=64,
+        ),
+    ] = ()
+    away_from: Annotated[
+        tuple[str, ...],
+        Setting(
+            "VMs that are not to be on the same node.",
+            Option(
+                "--away-from",
+                "VM that is not to be on the same node; may be given again",
+                "placement",
+                "VM",
+            ),
+            in_edit="All VMs that are not to be on the same node.",
+            item_limits={"pattern": NAME_PATTERN},
+            max_length=64,
+        ),
+    ] = ()
+    where: Annotated[
+        dict[str, str],
+        Setting(
+            "Labels that its host must have, see orchestration.labels.",
+            Option(
+                "--where",
+                "label that the node must have, see orchestration.labels; may be given again",
+                "placement",
+                "LABEL=VALUE",
+            ),
+            in_edit="All labels that its host must have.",
+            in_view="Labels that its host must have.",
+            max_length=64,
+        ),
+    ] = {}  # noqa: RUF012 - pydantic copies it for each record
+    network_bps: Annotated[
+        int,
+        Setting(
+            "Bits a second of its host's network to keep free for it.",
+            Option(
+                "--network-rate",
+                "kept free for it of the node's network: 800Mbit, 100M (bytes)",
+                "placement",
+                "RATE",
+            ),
+            in_view="What is kept free for it of its host's network.",
+            ge=0,
+            lt=2**53,
+        ),
+    ] = 0
+    on_node_loss: Annotated[
+        Literal["restart", "wait"],
+        Setting(
+            "What becomes of it when its node is lost. restart: another starts it; all of it has to lie "
+            "in shared pools, or be replicated.",
+            Option(
+                "--on-node-loss",
+                "when its node is lost: restart it on another, if all of it lies in shared pools or is "
+                "replicated, or wait for that node (default of a new one: wait)",
+            ),
+            in_edit="What becomes of it when its node is lost.",
+            in_view="What becomes of it when its node is lost. restart: another starts it.",
+            # A QEMU that was started to outlive the launcher would do so unfenced.
+            restart_for=("restart",),
+        ),
+    ] = "wait"
+    replicate_seconds: Annotated[
+        int,
+        Setting(
+            "How often its disks are copied to another node; 0: never.",
+            Option(
+                "--replicate",
+                "copy what changed on its disks to another node that often: 30s, 5m, 1h; off: no "
+                "replica (default of a new one)",
+                metavar="INTERVAL",
+            ),
+            in_edit="How often its disks are copied to another node; 0: never, and its replica is "
+            "removed.",
+            ge=0,
+            le=MAX_REPLICATION_INTERVAL_SECONDS,
+        ),
+    ] = 0
+    on_host_shutdown: Annotated[
+        Literal["migrate", "stay"],
+        Setting(
+            "Whether it migrates to another node before its host shuts down or reboots.",
+            Option(
+                "--on-host-shutdown",
+                "whether it migrates to another node before its host shuts down or reboots, and back "
+                "afterwards (default of a new one: stay)",
+            ),
+        ),
+    ] = "stay"
+    protect: Annotated[
+        bool,
+        Since(2, "--protect"),
+        Setting(
+            "Whether deleting the VM or removing one of its disks is refused, also with force.",
+            Option("--protect", "refuse to delete the VM or remove its disks, also with --force"),
+        ),
+    ] = False
+
+
+class Declaration(Record):
+    """One field of the two classes above."""
+
+    name: str
+    type: Any
+    default: Any
+    """That of a new VM."""
+    hardware: bool
+    setting: Setting
+
+    def needs_restart(self, value: object) -> bool:
+        """Whether a running VM takes *value* only when it restarts."""
+        return self.hardware or value in self.setting.restart_for
+
+
+def _declarations() -> dict[str, Declaration]:
+    found = {}
+    for owner in (HardwareSettings, PolicySettings):
+        for name, hint in get_type_hints(owner, include_extras=True).items():
+            kind, *markers = get_args(hint)
+            [setting] = [marker for marker in markers if isinstance(marker, Setting)]
+            default = getattr(owner, name, setting.initial)
+            found[name] = Declaration(name, kind, default, owner is HardwareSettings, setting)
+    return found
+
+
+SETTINGS: Final[Mapping[str, Declaration]] = _declarations()

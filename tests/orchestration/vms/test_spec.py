@@ -1,0 +1,169 @@
+"""Admission, protection, references and versions, on a node with real pools."""
+
+import json
+
+import pytest
+import trio
+
+from novacron.database.host_records import Put
+from novacron.orchestration.peers import Node
+from novacron.orchestration.requests import (
+    AddDisk,
+    CreateVm,
+    DeleteVm,
+    EditVm,
+    PublishedPort,
+    RemoveDisk,
+)
+from novacron.orchestration.spec_versions import check_node_holds, serve_spec_version
+from novacron.orchestration.vms.admission import Purpose
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmInvalidError,
+    VmNotFoundError,
+    VmUnavailableError,
+)
+from novacron.vm.spec import Nic, Publish, Vm
+from novacron.vm.versions import SPEC_VERSION
+from tests.orchestration.hosts import MIB, create, ended, failure, state
+from tests.orchestration.twins import Switchboard
+
+
+def record(name, **more):
+    return Vm(**{"name": name, "memory_bytes": 64 * MIB, **more})
+
+
+async def test_a_protected_vm_keeps_itself_and_its_disks(host):
+    async with host.running() as parts:
+        vms = parts.machines
+        vm = await create(parts, "db", start=False, protect=True)
+        await ended(parts, await vms.add_disk(AddDisk(vm="db", name="data", size_bytes=MIB), "t"))
+        with pytest.raises(VmConflictError, match="cannot delete"):
+            await vms.delete(DeleteVm(vm="db", force=True), "t")
+        with pytest.raises(VmConflictError, match="cannot remove"):
+            await vms.remove_disk(RemoveDisk(vm="db", disk="data"), "t")
+        # As a task does that was submitted before the protection.
+        queued = await parts.provisioner.delete(vm, caller="t")
+        assert (await failure(parts, queued))["code"] == "vm.conflict"
+        assert len((await vms.view("db"))["disks"]) == 2
+        assert (await vms.edit(EditVm(vm="db", protect=False)))["protect"] is False
+        await ended(parts, await vms.delete(DeleteVm(vm="db"), "t"))
+        assert not vms.has("db")
+
+
+async def test_references_follow_a_rename_and_after_ends_with_a_deletion(host):
+    async with host.running() as parts:
+        await create(parts, "db", start=False)
+        # Names alone, as earlier releases stored them.
+        await parts.inventory.save(record("web", after=("db",), near=("db",), away_from=("far",)))
+    async with host.running() as parts:
+        await parts.machines.edit(EditVm(vm="db", name="postgres"))
+        await parts.inventory.save(record("db"))
+        await parts.inventory.follow_names({"1": "far"})
+        await parts.inventory.follow_names({"1": "further", "2": "far"})
+    async with host.running() as parts:
+        web = state(parts, "web")
+        assert (web["after"], web["near"], web["away_from"]) == (
+            ["postgres"],
+            ["postgres"],
+            ["further"],
+        )
+        await ended(parts, await parts.machines.delete(DeleteVm(vm="postgres"), "t"))
+        assert state(parts, "web")["after"] == []
+
+
+async def test_concurrent_changes_all_stay_and_none_revives_a_deleted_vm(host):
+    async with host.running() as parts:
+        vm = await parts.inventory.save(record("web"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(parts.machines.edit, EditVm(vm="web", cpus=2))
+            nursery.start_soon(parts.machines.edit, EditVm(vm=vm.id, name="www"))
+            nursery.start_soon(lambda: parts.inventory.update(vm.id, autostart="never"))
+        now = parts.inventory.machine(vm.id)
+        assert (now.cpus, now.name, now.autostart) == (2, "www", "never")
+        await parts.inventory.drop(vm.id)
+        with pytest.raises(VmNotFoundError):
+            await parts.inventory.update(vm.id, wanted="stopped")
+
+
+async def test_every_way_in_passes_the_same_checks(host):
+    bridged = record("new", nics=(Nic(kind="bridge", bridge="br9", mac="52:54:00:00:00:01"),))
+    async with host.running(shared_pools=("shared",), pools={"shared": str(pool(host))}) as parts:
+        await parts.inventory.save(record("taken"))
+        refused = [
+            (record("TAKEN"), VmConflictError),
+            (record("new", memory_bytes=2**47), VmCapacityError),
+            (record("new", spec_version=SPEC_VERSION + 1), VmUnavailableError),
+            (bridged, VmInvalidError),
+        ]
+        for purpose in set(Purpose) - {Purpose.EDIT}:
+            await parts.admission.admit(record("new", pool="shared"), purpose, runs=True)
+            for vm, error in refused:
+                with pytest.raises(error):
+                    shared = vm.model_copy(update={"pool": "shared"})
+                    await parts.admission.admit(shared, purpose, runs=True)
+        found = await parts.admission.review(
+            bridged.model_copy(update={"memory_bytes": 2**47}), Purpose.MIGRATE
+        )
+        assert sorted(error.code for error in found.values()) == ["vm.capacity", "vm.invalid"]
+
+
+def pool(host):
+    path = host.root / "shared"
+    path.mkdir(parents=True)
+    return path
+
+
+async def test_a_creation_is_checked_again_when_its_task_runs(host):
+    async with host.running() as parts:
+        await parts.admission.cordon("")
+        task = await parts.provisioner.create(record("web"), start=False, caller="t")
+        assert (await failure(parts, task))["code"] == "vm.conflict"
+        assert not parts.machines.has("web")
+
+
+async def test_a_vm_on_a_bridge_publishes_no_port(host):
+    port = {"host_port": 28080, "guest_port": 80}
+    # The loopback interface stands in for a bridge: nothing is connected to it.
+    nic = Nic(kind="bridge", bridge="lo", mac="52:54:00:00:00:01", publish=(Publish(**port),))
+    async with host.running(bridges=("lo",)) as parts:
+        request = CreateVm(name="new", disk_bytes=MIB, bridge="lo", publish=[port])
+        with pytest.raises(VmInvalidError, match="cannot publish"):
+            await parts.machines.create(request, "t")
+        await parts.inventory.save(record("old", nics=(nic,)))
+        assert (await parts.machines.edit(EditVm(vm="old", cpus=2)))["publish"] == []
+        with pytest.raises(VmInvalidError, match="cannot publish"):
+            other = PublishedPort(host_port=28081, guest_port=80)
+            await parts.machines.edit(EditVm(vm="old", publish=[other]))
+
+
+async def test_a_record_of_a_later_release_is_neither_run_nor_stripped(host):
+    vm = record("web", wanted="running", restart="no", autostart="never")
+    later = vm.model_dump(mode="json") | {"spec_version": SPEC_VERSION + 1, "tpm": True}
+    odd = later | {"id": "1", "name": "odd", "firmware": "coreboot"}
+    async with host.running() as parts:
+        for one in (later, odd):
+            await parts.records.apply(Put("machine", one["id"], one["name"], json.dumps(one)))
+    async with host.running() as parts:
+        with pytest.raises(VmUnavailableError):
+            await parts.machines.edit(EditVm(vm="web", cpus=2))
+        with pytest.raises(VmUnavailableError):
+            await parts.inventory.update(vm.id, cpus=2)
+        with pytest.raises(VmUnavailableError):
+            await parts.power.start(parts.inventory.machine("web"))
+        await parts.inventory.update(vm.id, wanted="stopped")
+        stored = {one["name"]: one for one in map(json.loads, await parts.records.load("machine"))}
+        assert stored == {"web": later | {"wanted": "stopped"}, "odd": odd}
+
+
+async def test_a_node_of_the_first_release_gets_only_what_it_knows():
+    board = Switchboard()
+    sender = board.node("a")
+    board.node("old")
+    serve_spec_version(board.node("new"))
+    protected = record("web", protect=True)
+    await check_node_holds(sender, Node("old", "old"), record("web"), "cannot migrate web")
+    await check_node_holds(sender, Node("new", "new"), protected, "cannot migrate web")
+    with pytest.raises(VmUnavailableError, match="cannot migrate web"):
+        await check_node_holds(sender, Node("old", "old"), protected, "cannot migrate web")
