@@ -189,9 +189,7 @@ class Api(ReloadableComponent, ObservableComponent):
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._front is None:
             return Health(HealthState.UNHEALTHY, "the listener is not up")
-        if depth is not HealthDepth.SHALLOW and not await self._accepts():
-            return Health(HealthState.UNHEALTHY, f"nothing accepts on {self._address}")
-        return Health(HealthState.HEALTHY)
+        return Health(HealthState.HEALTHY) if depth is HealthDepth.SHALLOW else await self._probe()
 
     def statistics(self) -> Mapping[str, Any]:
         return {
@@ -227,15 +225,16 @@ class Api(ReloadableComponent, ObservableComponent):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return context
 
-    async def _accepts(self) -> bool:
+    async def _probe(self) -> Health:
         with trio.move_on_after(PROBE_TIMEOUT):
             try:
                 stream = await trio.open_tcp_stream(*split_address(self._address))
             except OSError:
-                return False
+                return Health(HealthState.UNHEALTHY, f"nothing accepts on {self._address}")
             await stream.aclose()
-            return True
-        return False
+            return Health(HealthState.HEALTHY)
+        # The kernel refuses at once where nothing listens, so this is a full backlog or a starved node.
+        return Health(HealthState.DEGRADED, f"connections to {self._address} are slow")
 
 
 def _cluster_tokens(

@@ -10,6 +10,9 @@ from novacron.boot.unit import Unit
 from novacron.component import Health, HealthDepth, HealthState
 from novacron.errors import BootError, TransientError
 
+TICKS = 20
+"""Times during a check's deadline that the event loop is expected to wake a sleeping task."""
+
 
 class UnhealthyError(BootError, TransientError):
     """A component that was ready failed its deep checks several times in a row."""
@@ -49,6 +52,8 @@ class HealthMonitor:
                 await self.check(unit, HealthDepth.SHALLOW, fresh=True)
 
     def _count(self, unit: Unit, health: Health) -> None:
+        if health.state is HealthState.UNKNOWN and unit.serving:
+            return
         if health.state is not HealthState.UNHEALTHY or not unit.serving:
             self._failures.pop(unit, None)
             return
@@ -86,15 +91,33 @@ class HealthMonitor:
         return health
 
     async def _ask(self, unit: Unit, depth: HealthDepth) -> Health:
-        try:
-            with trio.fail_after(depth.deadline):
-                return await unit.component.health_check(depth)
-        except trio.TooSlowError:
+        ticks = 0
+
+        async def count_ticks() -> None:
+            nonlocal ticks
+            while True:
+                await trio.sleep(depth.deadline / TICKS)
+                ticks += 1
+
+        health: Health | None = None
+        with trio.move_on_after(depth.deadline):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(count_ticks)
+                try:
+                    health = await unit.component.health_check(depth)
+                except Exception as exc:
+                    health = Health(HealthState.UNHEALTHY, f"the check failed: {exc}")
+                nursery.cancel_scope.cancel()
+        if health is not None:
+            return health
+        message = f"no answer in {depth.deadline:g} s"
+        if depth is HealthDepth.SHALLOW:
             # Hung is not dead: only a deep check that hangs counts towards a failure.
-            state = HealthState.UNKNOWN if depth is HealthDepth.SHALLOW else HealthState.UNHEALTHY
-            return Health(state, f"no answer in {depth.deadline:g} s")
-        except Exception as exc:
-            return Health(HealthState.UNHEALTHY, f"the check failed: {exc}")
+            return Health(HealthState.UNKNOWN, message)
+        if ticks < TICKS * 3 // 4:
+            # The whole node got too little CPU. Restarting a component would only add to the load.
+            return Health(HealthState.UNKNOWN, f"{message}: the node is overloaded")
+        return Health(HealthState.UNHEALTHY, message)
 
     async def check_all(self, depth: HealthDepth) -> dict[str, Health]:
         """Every unit's health by name, asked at once."""

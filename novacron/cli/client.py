@@ -232,7 +232,10 @@ class NodeClient:
             )
         if status in (429, 503):
             return NodeUnreachableError(what, why=why, remedy=remedy or "try again later", key=key)
-        return NodeRefusedError(what, why=why, remedy=remedy or "see the node's log", key=key)
+        if status >= 500:
+            # A refusal of the request (4xx) is not logged: its message is all there is to say.
+            remedy = remedy or "see the node's log"
+        return NodeRefusedError(what, why=why, remedy=remedy, key=key)
 
     def _request(
         self,

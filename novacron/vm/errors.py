@@ -52,3 +52,9 @@ class VmUnresponsiveError(VmError, TransientError):
     """QEMU or the guest did not answer in time."""
 
     code = "vm.unresponsive"
+
+
+class VmOutputError(VmError, ConflictError):
+    """A command ran in the guest, but its output cannot be delivered whole."""
+
+    code = "vm.output"

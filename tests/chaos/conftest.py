@@ -20,8 +20,6 @@ def backends(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Backends]:
 def attentive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes that a bench starts notice soon what a server does."""
     configuration = Backends.configuration
-    # Checked so often, the API of a starved node would be taken for broken and restarted under the test.
-    boot = ATTENTIVE | {"health": ATTENTIVE["health"] | {"failures": 100}}
     monkeypatch.setattr(
-        Backends, "configuration", lambda self: configuration(self) | {"boot": boot}
+        Backends, "configuration", lambda self: configuration(self) | {"boot": ATTENTIVE}
     )

@@ -22,7 +22,7 @@ from novacron.cli.output.failure import print_error
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers, duration
 from novacron.cli.streams import StreamBrokenError, run
-from novacron.errors import ApiError
+from novacron.errors import ApiError, NovaCronError
 
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
 _LOG = 1024 * 1024
@@ -366,7 +366,8 @@ def run_command(args: argparse.Namespace) -> int:
             f"vms/{part(args.name)}/exec", body, deadline=args.timeout + CHANGE_DEADLINE
         )
     except (ApiError, ArgumentError) as error:
-        print_error(error)
+        too_large = error.key == "api.max_request_bytes" and body.get("input")
+        print_error(_input_too_large(args.name, error) if too_large else error)
         return _NOT_RUN
     if args.json:
         print(as_json(answer))
@@ -374,12 +375,21 @@ def run_command(args: argparse.Namespace) -> int:
         for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr)):
             stream.buffer.write(b64decode(answer[name]))
             stream.flush()
-        if answer["truncated"]:
-            print(
-                "novacron: its output is longer than this; only the beginning came", file=sys.stderr
-            )
+    if answer["truncated"]:
+        # Only a node of an earlier release returns part of an output.
+        print("novacron: the output is incomplete: the node truncated it", file=sys.stderr)
+        return _NOT_RUN
     status: int = answer["exit_code"]
     return status
+
+
+def _input_too_large(name: str, refusal: NovaCronError) -> ArgumentError:
+    return ArgumentError(
+        "standard input is too large",
+        why=f"it is sent in one request, where base64 makes it a third larger, and {refusal.why}",
+        remedy=f"use `novacron vm ssh {name}`, or raise the node's limit",
+        key=refusal.key,
+    )
 
 
 def _text() -> str:

@@ -11,11 +11,13 @@ from novacron.component import JsonObject
 from novacron.orchestration.requests import Execute, ReadLog
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.units import MIB
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CONSOLE, CONSOLE_LOG, SCREEN
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.guest_agent import MAX_INPUT_BYTES
 from novacron.vm.spec import Vm
 
 
@@ -27,32 +29,22 @@ class GuestAccess:
         self._hypervisor = hypervisor
         self._power = power
 
-    async def execute(self, wanted: Execute) -> JsonObject:
-        """Run a program in the guest."""
-        machine, guest = self._running(wanted.vm)
+    async def execute(self, request: Execute) -> JsonObject:
+        """Run a program in the guest. Its output is whole, or this raises."""
+        vm, guest = self._running(request.vm)
         if guest.state == "paused":
             raise VmConflictError(
-                f"{machine.name} is paused", remedy=f"novacron vm resume {machine.name}"
+                f"{vm.name} is paused", why=guest.why, remedy=f"novacron vm resume {vm.name}"
             )
-        given, in_text = wanted.input, wanted.encoding == "text"
-        try:
-            data = given.encode() if in_text and given is not None else b64decode(given or "")
-        except ValueError as exc:
-            raise VmInvalidError(
-                f"cannot pass the input on to {machine.name}",
-                why="it is no base64",
-                remedy="encode it, or give it as text",
-            ) from exc
-        ended = await guest.agent.run(
-            wanted.command, None if given is None else data, wanted.timeout
-        )
+        ended = await guest.agent.run(request.command, _standard_input(request), request.timeout)
+        as_text = request.encoding == "text"
         outputs = {"stdout": ended.stdout, "stderr": ended.stderr}
         return {
             "exit_code": ended.exit_code,
             "truncated": ended.truncated,
             **{
-                name: said.decode(errors="replace") if in_text else b64encode(said).decode()
-                for name, said in outputs.items()
+                name: data.decode(errors="replace") if as_text else b64encode(data).decode()
+                for name, data in outputs.items()
             },
         }
 
@@ -85,6 +77,29 @@ class GuestAccess:
     def _running(self, reference: str) -> tuple[Vm, Guest]:
         vm = self._inventory.machine(reference)
         return vm, self._power.guest_of(vm)
+
+
+def _standard_input(request: Execute) -> bytes | None:
+    if request.input is None:
+        return None
+    try:
+        if request.encoding == "text":
+            data = request.input.encode()
+        else:
+            data = b64decode("".join(request.input.split()), validate=True)
+    except ValueError as exc:
+        raise VmInvalidError(
+            f"cannot pass standard input to {request.vm}",
+            why=f"invalid {request.encoding}",
+            remedy="give text with the encoding text, and other data in base64",
+        ) from exc
+    if len(data) > MAX_INPUT_BYTES:
+        raise VmInvalidError(
+            "standard input is too large",
+            why=f"the guest agent takes at most {MAX_INPUT_BYTES // MIB} MiB",
+            remedy="use `novacron vm ssh`",
+        )
+    return data
 
 
 def _tail(path: Path, count: int) -> str:

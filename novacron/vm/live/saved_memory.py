@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
-import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -27,8 +25,6 @@ PAUSE = 50
 ROUNDS = 4
 """Times that QEMU goes over the memory while the guest writes to it, before it has to stand still."""
 PAUSE_LOOK = 0.002
-AGENT = 1.0
-"""Seconds for the guest's agent."""
 
 
 class Saved(Record):
@@ -112,7 +108,7 @@ async def _until(guest: Guest, status: str, running: bool, progress: Progress | 
 
 
 async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
-    """Give a QEMU that waits for it the memory in *path*, and have the guest go on, at today's time.
+    """Give a QEMU that waits for it the memory in *path*, and resume the guest.
 
     Raises VmUnavailableError: QEMU cannot use it and has ended. *failure* tells what it said.
     """
@@ -123,9 +119,6 @@ async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
                 await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
                 await _until_loaded(guest)
         await guest.execute("cont", within=SLOW)
-        with contextlib.suppress(VmError):
-            # Else it goes on with the time of the snapshot. Not every guest has an agent.
-            await guest.agent.call("guest-set-time", AGENT, time=time.time_ns())
     except VmError as exc:
         with trio.move_on_after(1):
             await guest.settled.wait()

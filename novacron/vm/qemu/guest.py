@@ -40,6 +40,10 @@ KILL_GRACE = 30.0
 """Seconds a killed process may take to be gone: its memory is given back first. More for a large guest."""
 AGAIN = 0.05
 """Seconds before the first second try to reach a monitor; doubled up to a second."""
+LONG_PAUSE_SECONDS = 1.0
+"""A shorter pause, as for a snapshot, costs the guest's clock less than setting it would."""
+CLOCK_RETRY_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
+"""Between attempts to set the guest's clock: its agent may be busy, frozen or not yet started."""
 
 _STATES = {
     "running": "running",
@@ -53,6 +57,8 @@ _STATES = {
     "postmigrate": "paused",
     "save-vm": "paused",
     "restore-vm": "paused",
+    "suspended": "paused",
+    "internal-error": "stopping",
 }
 
 
@@ -101,6 +107,9 @@ class Guest:
         self.shut_down = False
         """Whether the guest ended itself, as opposed to having been ended."""
         self.panicked = False
+        self.internal_error = False
+        """Whether KVM gave up on a vCPU. Such a guest cannot continue, so its QEMU is ended."""
+        self._clock_behind = trio.Event()
         self.ended = trio.Event()
         self.settled = trio.Event()
         """Set by its keeper once it has drawn the consequences of the end."""
@@ -120,6 +129,7 @@ class Guest:
         """Keep a connection to the monitor until the process ends."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_connected)
+            nursery.start_soon(self._keep_clock)
             await wait_ended(self.process.pid, self.process.started)
             nursery.cancel_scope.cancel()
         if self._monitor is not None:
@@ -138,10 +148,30 @@ class Guest:
             except VmUnresponsiveError as exc:
                 self._set("unresponsive", exc.why)
             else:
-                pause = AGAIN
-                await self._use(monitor)
+                try:
+                    await self._use(monitor)
+                    pause = AGAIN
+                except Exception:
+                    # A guest that has taken over its QEMU can send anything.
+                    why = "its monitor sent an invalid answer"
+                    if self.why != why:
+                        log.exception("cannot use the monitor of a VM", extra={"vm": self.name})
+                    self._set("unresponsive", why)
             await trio.sleep(pause)
             pause = min(2.0, pause * 2)
+
+    async def _keep_clock(self) -> None:
+        """A guest's clock stops with its vCPUs. Set it through the agent, if the guest has one."""
+        while True:
+            await self._clock_behind.wait()
+            self._clock_behind = trio.Event()
+            for delay_seconds in CLOCK_RETRY_SECONDS:
+                with contextlib.suppress(VmError):
+                    await self.agent.set_clock()
+                    break
+                with trio.move_on_after(delay_seconds):
+                    await self._clock_behind.wait()
+                    break
 
     async def _use(self, monitor: Monitor) -> None:
         async with trio.open_nursery() as nursery:
@@ -185,6 +215,10 @@ class Guest:
                 self._set("unresponsive", exc.why)
             return
         self._take(status["status"])
+        if self._status == "internal-error":
+            self.internal_error = True
+            with contextlib.suppress(VmError):
+                await self.end()
 
     def _take(self, status: str) -> None:
         self._status = status
@@ -197,6 +231,10 @@ class Guest:
             why = "the guest's kernel panicked"
         elif status == "io-error":
             why = "a disk failed"
+        elif status == "suspended":
+            why = "the guest suspended itself"
+        elif status == "internal-error":
+            why = "KVM reported an internal error"
         self._set(_STATES.get(status, "paused"), why)
 
     async def _full_disk(self, monitor: Monitor) -> str | None:
@@ -221,6 +259,14 @@ class Guest:
                     self._set("paused", "")
             case "RESUME":
                 self.resumed_at = trio.current_time()
+                # Without a STOP before it, the guest was restored or has migrated here.
+                if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
+                    self._clock_behind.set()
+                self._take("running")
+            case "SUSPEND":
+                self._take("suspended")
+            case "WAKEUP":
+                self._clock_behind.set()
                 self._take("running")
             case "BLOCK_IO_ERROR" if data.get("action") == "stop" and data.get("nospace"):
                 self.full = self._disks.get(str(data.get("node-name")), "a disk")
@@ -308,19 +354,32 @@ class Guest:
 
     async def pause(self) -> None:
         await self.execute("stop")
-        self._set("paused", "")
+        if self._status != "suspended":
+            self._set("paused", "")
 
     async def resume(self) -> None:
-        """Raises VmConflictError: QEMU refuses, and says why."""
+        """Continue a paused guest, or wake a suspended one.
+
+        Raises VmConflictError: QEMU refuses, and says why.
+        """
         try:
+            before = await self._query_status()
             await self.execute("cont")
+            # From QEMU 9.0 on, a guest can be paused while it is suspended.
+            if await self._query_status() == "suspended":
+                await self.execute("system_wakeup")
+                self._take("running")
         except QmpError as exc:
             raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
+        if before != "running":
+            self._clock_behind.set()
+
+    async def _query_status(self) -> str:
+        return str((await self.execute("query-status"))["status"])
 
     async def ask_to_shut_down(self) -> None:
-        """By its power button and, where it has one, its agent: guests differ in what they heed."""
+        """Once, by its power button and its agent: guests differ in which they react to."""
         if self.state == "paused":
-            # It could not hear.
             await self.resume()
         await self.execute("system_powerdown", wait_while_busy=False)
         with contextlib.suppress(VmError):

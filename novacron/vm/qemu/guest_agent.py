@@ -7,10 +7,13 @@ invalid one counts as no agent.
 from __future__ import annotations
 
 import base64
+import ipaddress
 import json
+import math
 import secrets
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -19,14 +22,24 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from novacron.component import JsonObject
 from novacron.record import Record
+from novacron.units import MIB
 from novacron.unix_sockets import connect
-from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmOutputError, VmUnresponsiveError
 
 DEADLINE = 5.0
-LONGEST_LINE = 64 * 1024 * 1024
-"""Bytes of one answer; the agent keeps at most 16 MiB of a command's output, in base64."""
-OUTPUT_LIMIT = 4 * 1024 * 1024
-"""Bytes of each of a command's two outputs that are handed on."""
+STALL_SECONDS = 30.0
+"""How long the agent may be silent while a command's input or output is transferred."""
+MAX_INPUT_BYTES = 32 * MIB
+"""Of a command. The agent parses at most 64 MiB, in base64."""
+MAX_OUTPUT_BYTES = 16 * MIB
+"""Of each of a command's two outputs: the agent discards the rest."""
+MAX_ANSWER_BYTES = 4 * MIB
+MAX_RESULT_BYTES = 3 * MAX_OUTPUT_BYTES
+"""Of the answer with both outputs, in base64."""
+MAX_STALE_LINES = 100
+"""Skipped before a conversation. An abandoned one leaves two."""
+MAX_SYNC_BYTES = 100
+PIECE_BYTES = 65536
 MAX_JSON_VALUES = 100_000
 """In one answer. Millions would stall the node's event loop, and take gigabytes to parse."""
 MAX_ADDRESSES = 64
@@ -92,7 +105,7 @@ class Ended(Record):
     stdout: bytes
     stderr: bytes
     truncated: bool
-    """Whether it said more than is kept."""
+    """Whether the agent discarded output."""
 
 
 class GuestAgent:
@@ -126,13 +139,38 @@ class GuestAgent:
         async with self._conversation(DEADLINE) as conversation:
             await conversation.tell("guest-shutdown", {"mode": "powerdown"})
 
+    async def set_clock(self) -> None:
+        """Set the guest's clock to the host's. Raises as :meth:`call`."""
+        async with self._conversation(DEADLINE) as conversation:
+            # Read only now: the wait for the agent may have been long.
+            await conversation.ask("guest-set-time", {"time": time.time_ns()})
+
     async def run(self, command: Sequence[str], data: bytes | None, within: float) -> Ended:
-        """Run a program in the guest and wait for its end.
+        """Run a program in the guest, and return all of its output.
 
         Raises:
           VmUnresponsiveError: no agent, or the program takes longer; it is left running.
           VmConflictError: the guest has no such program.
+          VmOutputError: it ran, but its output is too large or was lost.
         """
+        pid = await self._spawn(command, data, within)
+        with trio.move_on_after(within):
+            ended = self._validated(_result, await self._exit_status(command[0], pid))
+            if ended.truncated:
+                raise VmOutputError(
+                    f"the output of {command[0]} in {self._name} is too large",
+                    why=f"the command ended with status {ended.exit_code}, but the guest agent "
+                    f"passes on only output of less than {MAX_OUTPUT_BYTES // MIB} MiB",
+                    remedy="write the output to a file in the guest, or use `novacron vm ssh`",
+                )
+            return ended
+        raise VmUnresponsiveError(
+            f"{command[0]} has not ended in {self._name}",
+            why=f"after {within:g} s it is still running, or its output has not arrived",
+            remedy="give it longer with --timeout, or run it in the background",
+        )
+
+    async def _spawn(self, command: Sequence[str], data: bytes | None, within: float) -> int:
         arguments: JsonObject = {
             "path": command[0],
             "arg": list(command[1:]),
@@ -140,38 +178,56 @@ class GuestAgent:
         }
         if data is not None:
             arguments["input-data"] = base64.b64encode(data).decode()
-        try:
-            answer = await self.call("guest-exec", **arguments)
-        except VmUnresponsiveError:
-            raise
-        except VmError as exc:
-            raise VmConflictError(
-                f"cannot run {command[0]} in {self._name}",
-                why=exc.why,
-                remedy="name a program that the guest has, by its path if need be",
-            ) from exc
-        started = self._validated(_ExecStarted.model_validate, answer)
-        pause = 0.01
-        with trio.move_on_after(within):
+        with trio.move_on_after(max(within, STALL_SECONDS)):
             while True:
                 try:
-                    # Each in a conversation of its own: others get their turn in between.
-                    answer = await self.call("guest-exec-status", pid=started.pid)
-                except VmUnresponsiveError as exc:
-                    if not isinstance(exc.__cause__, trio.TooSlowError):
-                        raise
-                    # Busy with the program, maybe; its machine is there.
-                else:
-                    status = self._validated(_ExecStatus.model_validate, answer)
-                    if status.exited:
-                        return self._validated(_result, status)
-                await trio.sleep(pause)
-                pause = min(0.5, pause * 1.5)
+                    answer = await self._transfer("guest-exec", arguments, MAX_ANSWER_BYTES)
+                    return self._validated(_ExecStarted.model_validate, answer).pid
+                except VmUnresponsiveError:
+                    raise
+                except VmError as exc:
+                    if not _is_frozen(exc):
+                        raise VmConflictError(
+                            f"cannot run {command[0]} in {self._name}",
+                            why=exc.why,
+                            remedy="name a program that the guest has, by its path if need be",
+                        ) from exc
+                await trio.sleep(0.1)
         raise VmUnresponsiveError(
-            f"{command[0]} has not ended in {self._name}",
-            why=f"it had {within:g} s, and still runs there",
-            remedy="give it longer with --timeout, or run it in the background",
+            f"cannot run {command[0]} in {self._name}",
+            why="the guest agent is busy, or the guest's file systems are frozen",
+            remedy="give it longer with --timeout",
         )
+
+    async def _exit_status(self, program: str, pid: int) -> _ExecStatus:
+        pause_seconds = 0.01
+        while True:
+            try:
+                # Each in a conversation of its own: others get their turn in between.
+                answer = await self._transfer("guest-exec-status", {"pid": pid}, MAX_RESULT_BYTES)
+            except VmUnresponsiveError as exc:
+                # The guest may just be busy with the program.
+                if not isinstance(exc.__cause__, trio.TooSlowError):
+                    raise
+            except VmError as exc:
+                if not _is_frozen(exc):
+                    raise VmOutputError(
+                        f"the output of {program} in {self._name} was lost",
+                        why=f"the guest agent no longer knows the command ({exc.why})",
+                        remedy="the guest or its agent may have restarted; check whether the "
+                        "command took effect before you repeat it",
+                    ) from exc
+            else:
+                status = self._validated(_ExecStatus.model_validate, answer)
+                if status.exited:
+                    return status
+            await trio.sleep(pause_seconds)
+            pause_seconds = min(0.5, pause_seconds * 1.5)
+
+    async def _transfer(self, command: str, arguments: JsonObject, max_bytes: int) -> Any:
+        """As :meth:`call`, but for as long as bytes flow: the agent hands a result over only once."""
+        async with self._conversation(DEADLINE, patient=True) as conversation:
+            return await conversation.ask(command, arguments, max_bytes)
 
     async def interfaces(self) -> list[Interface]:
         """The guest's network interfaces, without its loopback."""
@@ -182,10 +238,7 @@ class GuestAgent:
             addresses = [address.text for address in nic.addresses]
             if "127.0.0.1" in addresses or nic.name == "lo":
                 continue
-            # Those of the link alone reach nobody beyond it.
-            routed = [text for text in addresses if not text.startswith(("fe80:", "169.254."))][
-                :room
-            ]
+            routed = [text for text in addresses if _is_routed(text)][:room]
             room -= len(routed)
             counted = nic.statistics
             found.append(Interface(nic.name, tuple(routed), counted.rx_bytes, counted.tx_bytes))
@@ -205,14 +258,20 @@ class GuestAgent:
         )
 
     @asynccontextmanager
-    async def _conversation(self, within: float) -> AsyncIterator[_Conversation]:
+    async def _conversation(
+        self, within: float, *, patient: bool = False
+    ) -> AsyncIterator[_Conversation]:
+        """*patient*: *within* applies to the handshake alone; the caller limits the whole."""
         stream: trio.SocketStream | None = None
         try:
-            with trio.fail_after(within):
+            with trio.fail_after(math.inf if patient else within) as scope:
                 async with self._turn:
+                    scope.deadline = min(scope.deadline, trio.current_time() + within)
                     stream = await connect(self._path)
                     conversation = _Conversation(stream)
                     await conversation.synchronise()
+                    if patient:
+                        conversation.extend_while_active(scope)
                     yield conversation
         except ValueError as exc:
             raise self._invalid_answer() from exc
@@ -231,23 +290,36 @@ class _Conversation:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._rest = b""
+        self._scope: trio.CancelScope | None = None
+
+    def extend_while_active(self, scope: trio.CancelScope) -> None:
+        self._scope = scope
+        self._progressed()
+
+    def _progressed(self) -> None:
+        if self._scope is not None:
+            self._scope.deadline = trio.current_time() + STALL_SECONDS
 
     async def synchronise(self) -> None:
         """Leave behind what an earlier conversation did not read to its end."""
         number = secrets.randbelow(2**31)
         # 0xFF makes the agent drop half a command, and precedes its answer to this one.
         await self._stream.send_all(b"\xff" + _message("guest-sync-delimited", {"id": number}))
-        while True:
-            line = (await self._line()).rpartition(b"\xff")[2]
-            try:
-                if _parse(line).get("return") == number:
+        room_bytes = MAX_RESULT_BYTES
+        for _ in range(MAX_STALE_LINES):
+            line, length = await self._line(room_bytes, keep_bytes=MAX_SYNC_BYTES)
+            room_bytes -= length
+            with suppress(ValueError):
+                if _parse(line.rpartition(b"\xff")[2]).get("return") == number:
                     return
-            except ValueError:
-                continue
+        raise ValueError("the handshake was not answered")
 
-    async def ask(self, command: str, arguments: JsonObject) -> Any:
-        await self._stream.send_all(_message(command, arguments))
-        match _parse(await self._line()):
+    async def ask(
+        self, command: str, arguments: JsonObject, max_bytes: int = MAX_ANSWER_BYTES
+    ) -> Any:
+        await self.tell(command, arguments)
+        line, _ = await self._line(max_bytes)
+        match _parse(line):
             case {"error": {"desc": str(reason)}}:
                 # It reaches logs and terminals.
                 shown = (one if one.isprintable() else " " for one in reason[:MAX_ERROR_CHARACTERS])
@@ -257,23 +329,50 @@ class _Conversation:
         raise ValueError("the answer has neither a result nor an error")
 
     async def tell(self, command: str, arguments: JsonObject) -> None:
-        await self._stream.send_all(_message(command, arguments))
+        message = memoryview(_message(command, arguments))
+        for offset in range(0, len(message), PIECE_BYTES):
+            await self._stream.send_all(message[offset : offset + PIECE_BYTES])
+            self._progressed()
 
-    async def _line(self) -> bytes:
-        # A flood of short lines is served from the buffer, and must not keep other tasks waiting.
-        await trio.lowlevel.checkpoint()
-        pieces = [self._rest]
-        length = len(self._rest)
-        while b"\n" not in pieces[-1]:
-            piece = bytes(await self._stream.receive_some(65536))
-            if not piece:
-                raise trio.BrokenResourceError("the port was closed")
-            pieces.append(piece)
+    async def _line(self, max_bytes: int, keep_bytes: int = 0) -> tuple[bytes, int]:
+        """The next line, or only its last *keep_bytes*, and its whole length."""
+        line, length = bytearray(), 0
+        while True:
+            piece, newline, self._rest = self._rest.partition(b"\n")
+            line += piece
             length += len(piece)
-            if length > LONGEST_LINE:
+            if length > max_bytes:
                 raise ValueError("the answer is too long")
-        line, _, self._rest = b"".join(pieces).partition(b"\n")
-        return line
+            if keep_bytes:
+                del line[:-keep_bytes]
+            if newline:
+                return bytes(line), length
+            self._rest = bytes(await self._stream.receive_some(PIECE_BYTES))
+            if not self._rest:
+                raise trio.BrokenResourceError("the port was closed")
+            self._progressed()
+
+
+def _is_frozen(refusal: VmError) -> bool:
+    """While a snapshot has the file systems frozen, the agent disables most commands."""
+    return "frozen state" in refusal.why
+
+
+def _is_routed(text: str) -> bool:
+    """Whether an address can be the guest's beyond its link. The node connects to these, so one that
+    means the host itself must not pass."""
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return not (
+        address.is_loopback
+        or address.is_unspecified
+        or address.is_link_local
+        or address.is_multicast
+        or address.is_reserved
+        or getattr(address, "ipv4_mapped", None)
+    )
 
 
 def _message(command: str, arguments: JsonObject) -> bytes:
@@ -295,12 +394,14 @@ def _parse(line: bytes) -> JsonObject:
 
 def _result(status: _ExecStatus) -> Ended:
     """Raises ValueError: the output is not base64."""
-    output, errors = base64.b64decode(status.stdout), base64.b64decode(status.stderr)
-    cut = status.stdout_truncated or status.stderr_truncated
+    output = base64.b64decode(status.stdout, validate=True)
+    errors = base64.b64decode(status.stderr, validate=True)
+    flagged = status.stdout_truncated or status.stderr_truncated
     return Ended(
         # A program that a signal ended: as shells say it.
         128 + status.signal if status.exitcode is None else status.exitcode,
-        output[:OUTPUT_LIMIT],
-        errors[:OUTPUT_LIMIT],
-        cut or max(len(output), len(errors)) > OUTPUT_LIMIT,
+        output,
+        errors,
+        # The flags alone do not tell: older agents send them as false when they have truncated.
+        flagged or max(len(output), len(errors)) >= MAX_OUTPUT_BYTES,
     )

@@ -20,6 +20,10 @@ DEADLINE = 5.0
 """Seconds for one command. A QEMU that is well answers in milliseconds, on a busy host in tenths."""
 LONGEST_LINE = 16 * 1024 * 1024
 PIECE = 65536
+MAX_ERROR_CHARACTERS = 2000
+UNSOLICITED_PER_SECOND = 1000
+"""Messages that answer no command. A guest can cause events at will, as with a disk that fails."""
+UNSOLICITED_BYTES_PER_SECOND = 1024 * 1024
 
 
 class QmpError(VmError):
@@ -62,7 +66,7 @@ class Monitor:
         try:
             with trio.fail_after(within):
                 greeting, rest = await _first_line(stream)
-                if "QMP" not in json.loads(greeting):
+                if "QMP" not in _parse(greeting):
                     raise ValueError("no greeting")
                 await stream.send_all(b'{"execute":"qmp_capabilities"}\n')
                 _, rest = await _first_line(stream, rest)
@@ -125,23 +129,34 @@ class Monitor:
             del self._waiting[number]
         if reply.message is None:
             raise _gone(command)
-        if "error" in reply.message:
-            error = reply.message["error"]
-            raise QmpError(command, error.get("class", ""), error.get("desc", ""))
+        match reply.message:
+            case {"error": {"class": str(kind), "desc": str(text)}}:
+                raise QmpError(command, kind[:MAX_ERROR_CHARACTERS], text[:MAX_ERROR_CHARACTERS])
+            case {"error": _}:
+                raise QmpError(command, "", "QEMU gave no reason")
         return reply.message.get("return")
 
     async def listen(self) -> None:
         """Take replies and events until QEMU closes the connection, or it is closed here."""
         rest = self._rest
+        budget_spent_until = 0.0
         try:
             while True:
                 line, rest = await _first_line(self._stream, rest)
-                message = json.loads(line)
-                if "event" in message:
-                    self._on_event(message["event"], message.get("data", {}))
-                elif (reply := self._waiting.get(message.get("id"))) is not None:
-                    reply.message = message
-                    reply.came.set()
+                match message := _parse(line):
+                    case {"event": str(name)} if isinstance(data := message.get("data", {}), dict):
+                        self._on_event(name, data)
+                    case {"id": int(number)} if (
+                        reply := self._waiting.get(number)
+                    ) and reply.message is None:
+                        reply.message = message
+                        reply.came.set()
+                        continue
+                cost_seconds = 1 / UNSOLICITED_PER_SECOND + len(line) / UNSOLICITED_BYTES_PER_SECOND
+                now = trio.current_time()
+                budget_spent_until = max(budget_spent_until, now) + cost_seconds
+                if budget_spent_until > now + 1:
+                    await trio.sleep_until(budget_spent_until - 1)
         except (trio.BrokenResourceError, trio.ClosedResourceError, ValueError):
             return
         finally:
@@ -196,6 +211,17 @@ async def _first_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[byt
             raise ValueError(f"a line of more than {LONGEST_LINE} bytes")
     line, _, rest = b"".join(pieces).partition(b"\n")
     return line, rest
+
+
+def _parse(line: bytes) -> JsonObject:
+    """Raises ValueError: the line is no JSON object."""
+    try:
+        message = json.loads(line)
+    except RecursionError:
+        raise ValueError("a message is nested too deeply") from None
+    if not isinstance(message, dict):
+        raise ValueError("a message is no JSON object")
+    return message
 
 
 def _gone(command: str) -> VmUnresponsiveError:
