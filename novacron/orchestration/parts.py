@@ -78,7 +78,8 @@ class Parts:
             self.admission,
             self.events,
             settings,
-            self.tasks.busy,
+            self.tasks,
+            self.pools,
             self.fence,
         )
         self.provisioner = Provisioner(
@@ -163,7 +164,6 @@ class Parts:
             self.inventory,
             self.hypervisor,
             self.power,
-            self.admission,
             self.tasks,
             self.records,
             settings,
@@ -188,7 +188,8 @@ class Parts:
         await self.replica_index.open()
         await self.replication_status.open()
         await self.fence.open()
-        return notices
+        unreadable = (*self.inventory.unreadable, *self.tasks.unreadable)
+        return [*notices, *(record.notice for record in unreadable)]
 
     async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:
         """Take over the machines that run, and look at the pools. Returns what is wrong with these."""

@@ -14,6 +14,7 @@ import trio
 from novacron import observe
 from novacron.component import JsonObject
 from novacron.durable import write_atomically
+from novacron.orchestration.containment import contained
 from novacron.orchestration.metrics.history import HOST, History
 from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmError
@@ -110,6 +111,10 @@ class Usage:
                 self._advance(HOST, HOST, what, total)
 
     async def _sample(self, guest: Guest) -> None:
+        with contained("sample the usage of a VM", guest.name):
+            await self._sample_vm(guest)
+
+    async def _sample_vm(self, guest: Guest) -> None:
         with contextlib.suppress(OSError):
             seconds, resident = await trio.to_thread.run_sync(_process, guest.process.pid)
             self._count(_cpu, guest, "cpu", seconds)

@@ -21,6 +21,7 @@ from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError
 from novacron.orchestration.events import Events
 from novacron.orchestration.references import find
+from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.tasks.progress import Pace, Progress, Speed
 from novacron.orchestration.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.orchestration.tasks.trace import TaskTrace
@@ -136,6 +137,7 @@ class Tasks:
         self._held: set[str] = set()
         self._idle: set[str] = set()
         self._despite_rollback: set[str] = set()
+        self.unreadable: Sequence[UnreadableRecord] = ()
         self._running = 0
         self._nursery: trio.Nursery | None = None
         self._before: BeforeTask | None = None
@@ -238,7 +240,7 @@ class Tasks:
 
     async def open(self) -> None:
         """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
-        tasks = [Task.model_validate_json(body) for body in await self._records.load("task")]
+        tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
             self._entries[task.id] = _Entry(task)
 

@@ -18,6 +18,9 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Remove
 from novacron.errors import DatabaseError
+from novacron.orchestration.containment import contained
+from novacron.orchestration.stored_records import load_records
+from novacron.orchestration.vms.power import PRESS_INTERVAL_SECONDS
 from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
@@ -31,8 +34,6 @@ log = logging.getLogger("novacron.vm")
 TOTAL_SECONDS: Final = 420.0
 """For all guests together: within TimeoutStopSec= of novacron-guests.service, and within the ten minutes
 for which a stopped node keeps its fail-over VMs."""
-PRESS_INTERVAL_SECONDS: Final = 5.0
-"""Between two presses of the power button: a guest that is still booting misses the first."""
 EXIT_SECONDS: Final = 10.0
 """For QEMU to flush its disks and exit, and again for a killed one to be gone."""
 
@@ -69,7 +70,9 @@ async def shut_down_guests(
         with trio.move_on_after(max(0.0, TOTAL_SECONDS - timeout_seconds)):
             for id in first.get(guest.id, set()) & done.keys():
                 await done[id].wait()
-        why = await _ask(guest, machines.get(guest.id), timeout_seconds)
+        why = "the guest could not be asked to shut down"
+        with contained("shut a guest down", guest.name):
+            why = await _ask(guest, machines.get(guest.id), timeout_seconds)
         if why:
             await _power_off(guest)
         elif not await _ended_cleanly(guest, hypervisor):
@@ -113,7 +116,9 @@ async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
     try:
         for notice in await records.open():
             log.warning(notice)
-        machines = [Vm.model_validate_json(body) for body in await records.load("machine")]
+        machines, unreadable = await load_records(records, "machine", Vm, "VM")
+        for record in unreadable:
+            log.warning(record.notice)
         # The next start of the node counts as a boot even if the kernel stays, as in a soft reboot.
         await records.apply(Remove("host_boot", "host"))
     except DatabaseError as exc:

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
 import trio
-from pydantic import ValidationError
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
 from novacron.orchestration.references import find
+from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.vms.relations import with_current_names, without_dependency
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
@@ -44,36 +44,19 @@ class Inventory:
         self._on_change = on_change
         self._machines: dict[str, Vm] = {}
         self._images: dict[str, Image] = {}
+        self.unreadable: list[UnreadableRecord] = []
+        """Stored VMs and images that cannot be read. Their files and names are not free."""
         self._writing = trio.Lock()
         self._newer: dict[str, dict[str, Any]] = {}
         """The records of a later release as it stored them, by id."""
         self._remote_names: Mapping[str, str] = {}
 
     async def open(self) -> None:
-        for body in await self._records.load("machine"):
-            self._load(body)
-        # Earlier releases stored only names. The ids are saved with each VM's next change.
-        self._machines.update({vm.id: vm for vm in self._outdated(self._names())})
-        for body in await self._records.load("image"):
-            image = Image.model_validate_json(body)
-            self._images[image.id] = image
-
-    def _load(self, body: str) -> None:
-        stored = json.loads(body)
-        newer = stored.get("spec_version", SPEC_VERSION) > SPEC_VERSION
-        if newer:
-            self._newer[stored["id"]] = stored
-            log.error(
-                "a later release stored this VM: upgrade the node to start or change it",
-                extra={"vm": stored["name"]},
-            )
-        try:
-            vm = Vm.model_validate(stored)
-        except ValidationError:
-            if not newer:
-                raise
-        else:
-            self._machines[vm.id] = vm
+        vms, unreadable_vms = await load_records(self._records, "machine", Vm, "VM")
+        images, unreadable_images = await load_records(self._records, "image", Image, "image")
+        self._machines.update((vm.id, vm) for vm in vms)
+        self._images.update((image.id, image) for image in images)
+        self.unreadable = [*unreadable_vms, *unreadable_images]
 
     # --- Machines --------------------------------------------------------------------------------
 
@@ -89,6 +72,9 @@ class Inventory:
 
     def check_name(self, name: str, but: str = "") -> None:
         """Raises VmConflictError: another machine than *but* has it."""
+        for record in self.unreadable:
+            if record.subject == "VM" and record.name.lower() == name.lower():
+                raise VmConflictError(f"the name {name} is taken", why=record.notice)
         for machine in self._machines.values():
             if machine.name.lower() == name.lower() and machine.id != but:
                 raise VmConflictError(
@@ -227,9 +213,8 @@ class Inventory:
     def users(self, image: str) -> list[str]:
         """Names of the machines that need the image with this id: as what a disk is a clone of, as a
         medium, as a kernel."""
-        return sorted(
-            machine.name for machine in self._machines.values() if image in images_of(machine)
-        )
+        names = [vm.name for vm in self._machines.values() if image in images_of(vm)]
+        return sorted(names + [record.name for record in self.unreadable if image in record.body])
 
     def image_changes(self, image: Image) -> Change:
         return Put("image", image.id, image.name, image.model_dump_json())

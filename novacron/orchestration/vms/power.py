@@ -1,45 +1,44 @@
-"""The machines that run: started, found again after a restart of the node, ended, started again by
-their policy."""
+"""The running VMs: started, adopted after a restart of the node, stopped, restarted by their policy."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 
 import trio
 
 from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NovaCronError
+from novacron.orchestration.containment import contained
 from novacron.orchestration.events import Events
+from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission, Purpose, check_forwarding
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
-from novacron.vm.qemu.guest import BEAT_DEADLINE, Guest
+from novacron.vm.qemu.guest import BEAT, BEAT_DEADLINE, Guest
 from novacron.vm.qemu.machine_types import bootable_machine_type
+from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
 
 log = logging.getLogger("novacron.vm")
 
-LONGEST_DELAY = 300.0
-"""Seconds between two starts of a machine that keeps failing."""
-STEADY = 600.0
-"""Seconds of running after which earlier failures are forgotten."""
-EARLY = 1.0
-"""Seconds in which an end is a start that failed: QEMU did not like its command line, or its files."""
-
-BUSY_LOOK = 0.5
+LONGEST_DELAY_SECONDS = 300.0
+"""Between two starts of a VM that keeps failing."""
+STEADY_SECONDS = 600.0
+"""Of running, after which earlier failures are forgotten."""
+POLL_INTERVAL_SECONDS = 0.25
+PRESS_INTERVAL_SECONDS = 5.0
+"""Between two presses of the power button: a guest that is still booting misses the first."""
 
 
 class Power:
-    """Which machines run, and why those that do not, do not.
-
-    Args:
-      busy: what a task is doing to a machine, by its id: then nobody else meddles.
-    """
+    """Which VMs are running, and why the others are not."""
 
     def __init__(
         self,
@@ -48,7 +47,8 @@ class Power:
         admission: Admission,
         events: Events,
         settings: OrchestrationSettings,
-        busy: Callable[[str], str],
+        tasks: Tasks,
+        pools: Pools,
         fence: Fence,
     ) -> None:
         self._fence = fence
@@ -57,7 +57,8 @@ class Power:
         self._admission = admission
         self._events = events
         self._settings = settings
-        self._busy = busy
+        self._tasks = tasks
+        self._pools = pools
         self._nursery: trio.Nursery | None = None
         self.guests: dict[str, Guest] = {}
         self.last_exit: dict[str, str] = {}
@@ -66,10 +67,14 @@ class Power:
         """Machine id to when it last ended without shutting down, and without being told to."""
         self.restarts: dict[str, int] = {}
         """Machine id to restarts by policy since its operator started it."""
-        self._returning: set[str] = set()
-        """Machines that are being started again: a start that fails at once is no second end."""
+        self.waiting: dict[str, str] = {}
+        """VM id to what its automatic start waits for."""
+        self._runs: Counter[str] = Counter()
+        """VM id to the number of its QEMUs so far. Only the end of the latest one leads to a restart."""
         self._launching: dict[str, trio.Event] = {}
-        """VMs whose QEMU is being launched and is not yet in :attr:`guests`; set when that is over."""
+        """VMs that are being started and are not yet in :attr:`guests`; set when that is over."""
+        self._automatic_starts: dict[str, trio.Event] = {}
+        """VMs that the node is starting outside of a task; set when that is over."""
         self._only_disks: set[str] = set()
         """Machines whose QEMU has no guest that runs."""
 
@@ -81,8 +86,10 @@ class Power:
     def guest_of(self, vm: Vm) -> Guest:
         """Raises VmConflictError: *vm* is not running."""
         guest = self.guests.get(vm.id)
-        if guest is None:
-            raise VmConflictError(f"{vm.name} does not run", remedy=f"novacron vm start {vm.name}")
+        if guest is None or vm.id in self._only_disks:
+            raise VmConflictError(
+                f"{vm.name} is not running", remedy=f"novacron vm start {vm.name}"
+            )
         return guest
 
     # --- Starting --------------------------------------------------------------------------------
@@ -93,22 +100,24 @@ class Power:
         self._nursery = nursery
         found = await self._hypervisor.find()
         for id, process in found.items():
-            machine = self._inventory.machines.get(id)
-            ours = await self._hypervisor.is_ours(process)
-            # What moves between two nodes of one host has a QEMU at each: the other's is not to be ended.
-            moves = machine and machine.move and machine.move.state != "arrived"
-            if machine is not None and (ours or (machine.on_node_loss == "wait" and not moves)):
-                self._attend(self._hypervisor.adopt(machine, process))
-            elif machine is not None:
-                # Another node of this host has taken it.
-                log.warning(
-                    "a machine runs that this node has not started", extra={"vm": machine.name}
-                )
-            elif ours:
-                log.warning(
-                    "a machine runs that is not on record; it is left alone",
-                    extra={"vm": id, "pid": process.pid},
-                )
+            with contained("adopt a running VM", id):
+                await self._adopt(id, process)
+
+    async def _adopt(self, id: str, process: Process) -> None:
+        machine = self._inventory.machines.get(id)
+        ours = await self._hypervisor.is_ours(process)
+        # What moves between two nodes of one host has a QEMU at each: the other's is not to be ended.
+        moves = machine and machine.move and machine.move.state != "arrived"
+        if machine is not None and (ours or (machine.on_node_loss == "wait" and not moves)):
+            self._attend(self._hypervisor.adopt(machine, process))
+        elif machine is not None:
+            # Another node of this host has taken it.
+            log.warning("a machine runs that this node has not started", extra={"vm": machine.name})
+        elif ours:
+            log.warning(
+                "a machine runs that is not on record; it is left alone",
+                extra={"vm": id, "pid": process.pid},
+            )
 
     async def start(self, machine: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
         """Start *machine*; it runs when this returns, unless it waits for its state or is *paused*.
@@ -118,13 +127,18 @@ class Power:
           VmCapacityError: there is no room.
           VmUnavailableError: QEMU is missing, or refused it; says why.
         """
-        if machine.id in self.guests:
-            raise VmConflictError(f"{machine.name} runs already")
-        check_here(machine)
-        await self._admission.admit(machine, Purpose.START, saved_memory=incoming)
-        if not incoming:
-            machine = await self.make_bootable(machine)
-        return await self._start(machine, incoming=incoming, paused=paused)
+        with self._launch(machine):
+            await self._admission.admit(machine, Purpose.START, saved_memory=incoming)
+            if not incoming:
+                machine = await self.make_bootable(machine)
+            guest = await self._start_qemu(machine, incoming=incoming, paused=paused)
+            self._runs[machine.id] += 1
+            self._attend(guest)
+        await self._until_started(machine, guest)
+        saved = self._inventory.machines.get(machine.id)
+        if machine.restart_needed and saved is machine:
+            await self._inventory.update(machine.id, restart_needed=False)
+        return guest
 
     async def make_bootable(self, machine: Vm) -> Vm:
         """*machine* with a machine type that this host's QEMU has, which is saved. Only for a guest that
@@ -154,34 +168,39 @@ class Power:
 
         Raises as :meth:`start`, but for what it does not take.
         """
-        if machine.id in self.guests:
-            raise VmConflictError(f"{machine.name} runs already")
-        check_here(machine)
-        qemu = (await self._hypervisor.facts()).qemu
-        self._only_disks.add(machine.id)
-        # No guest sees this hardware, and this QEMU may lack the VM's own.
-        machine_type = bootable_machine_type(qemu, machine.machine_type)
-        machine = machine.model_copy(
-            update={"nics": (), "machine_type": machine_type, "cpu_model": ""}
-        )
-        return await self._start(machine, incoming=incoming, paused=True)
-
-    async def _start(self, machine: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
-        if machine.id in self._launching or machine.id in self.guests:
-            raise VmConflictError(f"{machine.name} is already being started")
-        launched = self._launching[machine.id] = trio.Event()
-        try:
-            guest = await self._hypervisor.start(
-                machine,
-                self._inventory.images,
-                incoming=incoming,
-                paused=paused,
-                deadline=self._fence.deadline(machine.id, machine.name),
+        with self._launch(machine):
+            qemu = (await self._hypervisor.facts()).qemu
+            # No guest sees this hardware, and this QEMU may lack the VM's own.
+            machine_type = bootable_machine_type(qemu, machine.machine_type)
+            machine = machine.model_copy(
+                update={"nics": (), "machine_type": machine_type, "cpu_model": ""}
             )
+            guest = await self._start_qemu(machine, incoming=incoming, paused=True)
+            self._only_disks.add(machine.id)
             self._attend(guest)
-        finally:
-            del self._launching[machine.id]
-            launched.set()
+        await self._until_started(machine, guest)
+        return guest
+
+    @contextlib.contextmanager
+    def _launch(self, vm: Vm) -> Iterator[None]:
+        if vm.id in self.guests:
+            raise VmConflictError(f"{vm.name} is already running")
+        if vm.id in self._launching:
+            raise VmConflictError(f"{vm.name} is already being started")
+        check_here(vm)
+        with _announced(self._launching, vm.id):
+            yield
+
+    async def _start_qemu(self, vm: Vm, *, incoming: bool, paused: bool) -> Guest:
+        return await self._hypervisor.start(
+            vm,
+            self._inventory.images,
+            incoming=incoming,
+            paused=paused,
+            deadline=self._fence.deadline(vm.id, vm.name),
+        )
+
+    async def _until_started(self, machine: Vm, guest: Guest) -> None:
         await guest.started(START_DEADLINE)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.failure, machine.id)
@@ -191,40 +210,36 @@ class Power:
                 why=why or self.last_exit.get(machine.id, "it ended at once"),
                 remedy="look at what it was given with `novacron vm show`",
             )
-        if machine.restart_needed and self._inventory.machines.get(machine.id) is machine:
-            await self._inventory.save(machine.model_copy(update={"restart_needed": False}))
-        return guest
 
     def _attend(self, guest: Guest) -> None:
         assert self._nursery is not None
         self.guests[guest.id] = guest
-        self._nursery.start_soon(self._supervise, guest)
+        self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
 
-    async def _supervise(self, guest: Guest) -> None:
-        """For as long as it runs, and then see what its policy says."""
+    async def _supervise(self, guest: Guest, run: int) -> None:
+        """Watch *guest* for as long as it runs, then apply its restart policy."""
         began = trio.current_time()
-        await guest.attend()
-        status = await self._hypervisor.how_it_ended(guest.id)
-        lasted = trio.current_time() - began
-        clean = (status == "exit 0" or guest.shut_down) and not guest.panicked
+        while not guest.ended.is_set():
+            with contained("watch a VM", guest.name):
+                await guest.attend()
+                break
+            await trio.sleep(BEAT)
+        status = ""
+        with contained("learn how a VM ended", guest.name):
+            status = await self._hypervisor.how_it_ended(guest.id)
+        crashed = guest.panicked or guest.internal_error
+        clean = (status == "exit 0" or guest.shut_down) and not crashed
+        only_disks = guest.id in self._only_disks
         self.last_exit[guest.id] = _sentence(guest, status)
         del self.guests[guest.id]
         self._only_disks.discard(guest.id)
         guest.settled.set()
-        self.publish_state(guest)
-        while True:
-            if not self._busy(guest.id):
-                break
-            # Its task ended it, or has to deal with its end first.
-            await trio.sleep(BUSY_LOOK)
-        if guest.id in self.guests or guest.id in self._returning:
-            return
-        machine = self._inventory.machines.get(guest.id)
-        if machine is not None and machine.wanted == "running":
-            if not clean:
-                self.crashed_at[machine.id] = time.time()
-            log.info("a machine ended: %s", self.last_exit[guest.id], extra={"vm": machine.name})
-            await self.ended_by_itself(machine, clean=clean, lasted=lasted)
+        if trio.current_time() - began > STEADY_SECONDS:
+            self.restarts.pop(guest.id, None)
+        with contained("apply the restart policy of a VM", guest.name):
+            self.publish_state(guest)
+            if not only_disks:
+                await self._apply_policy(guest.id, run, clean=clean)
 
     def publish_state(self, guest: Guest) -> None:
         """Pass on that the state of *guest* is another one."""
@@ -244,68 +259,126 @@ class Power:
 
     # --- Policy ----------------------------------------------------------------------------------
 
-    async def ended_by_itself(self, machine: Vm, *, clean: bool, lasted: float) -> None:
-        """Start it again if its policy says so, after a delay that doubles each time."""
-        again = machine.restart == "always" or (machine.restart == "on-failure" and not clean)
-        if not again:
-            await self._inventory.save(machine.model_copy(update={"wanted": "stopped"}))
-            return
-        if lasted > STEADY:
-            self.restarts.pop(machine.id, None)
-        self._returning.add(machine.id)
-        try:
-            await self._start_again(machine)
-        finally:
-            self._returning.discard(machine.id)
-
-    async def _start_again(self, machine: Vm) -> None:
+    async def _apply_policy(self, id: str, run: int, *, clean: bool) -> None:
         while True:
-            count = self.restarts[machine.id] = self.restarts.get(machine.id, 0) + 1
-            delay = min(LONGEST_DELAY, self._settings.restart_delay * 2 ** min(count - 1, 20))
-            await trio.sleep(delay)
-            current = self._inventory.machines.get(machine.id)
-            if (
-                current is None
-                or current.wanted != "running"
-                or machine.id in self.guests
-                or self._busy(machine.id)
-            ):
-                return
-            try:
-                await self.start(current)
-            except NovaCronError as exc:
-                self.last_exit[machine.id] = f"it could not be started again: {exc}"
-                log.warning("cannot start a machine again: %s", exc, extra={"vm": current.name})
-                if machine.id in self.guests:
-                    return
-            else:
-                log.info(
-                    "a machine was started again by its policy",
-                    extra={"vm": current.name, "restarts": count},
-                )
-                return
+            # A task may have ended it, and has to record first which state is wanted.
+            if not self._tasks.busy(id):
+                break
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+        vm = self._down(id, run)
+        if vm is None:
+            return
+        if not clean:
+            self.crashed_at[id] = time.time()
+        log.info("a VM ended: %s", self.last_exit.get(id, ""), extra={"vm": vm.name})
+        if restarts_after(vm, clean=clean):
+            await self._restart(id, run)
+        else:
+            await self._inventory.update(id, wanted="stopped")
+
+    def retry_start(self, id: str) -> None:
+        """Treat an automatic start that failed before QEMU was launched as a crash."""
+        assert self._nursery is not None
+        vm = self._down(id, 0)
+        if vm is not None and restarts_after(vm, clean=False):
+            self._nursery.start_soon(self._restart, id, 0)
+
+    async def _restart(self, id: str, run: int) -> None:
+        """Start the VM after a delay that doubles with each failure. Once a QEMU is launched, further
+        restarts are up to that one's supervisor."""
+        while (vm := self._down(id, run)) is not None:
+            count = self.restarts[id] = self.restarts.get(id, 0) + 1
+            delay_seconds = self._settings.restart_delay * 2 ** min(count - 1, 20)
+            await trio.sleep(min(LONGEST_DELAY_SECONDS, delay_seconds))
+            with contained("restart a VM", vm.name):
+                try:
+                    if await self._start_when_possible(id, run, trio.CapacityLimiter(1)):
+                        extra = {"vm": vm.name, "restarts": count}
+                        log.info("a VM was restarted by its policy", extra=extra)
+                except NovaCronError as exc:
+                    self.last_exit[id] = f"it could not be started again: {exc}"
+                    raise
+
+    async def start_when_possible(self, id: str, slots: trio.CapacityLimiter) -> None:
+        """Start a VM that has not run since the node started, as soon as no task, rollback or absent pool
+        stands in the way, unless it is started or stopped meanwhile. Raises as :meth:`start`."""
+        await self._start_when_possible(id, 0, slots)
+
+    async def _start_when_possible(self, id: str, run: int, slots: trio.CapacityLimiter) -> bool:
+        try:
+            while True:
+                async with slots:
+                    vm = self._down(id, run)
+                    if vm is None:
+                        return False
+                    if not self._note_obstacle(vm):
+                        # The pool may have gone since it was polled.
+                        with (
+                            _announced(self._automatic_starts, id),
+                            contextlib.suppress(PoolUnavailableError),
+                        ):
+                            await self._pools.require_present(pools_of(vm, self._inventory.images))
+                            await self.start(self._inventory.machine(id))
+                            return True
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+        finally:
+            self.waiting.pop(id, None)
+
+    def _down(self, id: str, run: int) -> Vm | None:
+        """The VM if it should be running, and has not been started since its QEMU number *run*."""
+        vm = self._inventory.machines.get(id)
+        started = self._runs[id] != run or (id in self.guests and id not in self._only_disks)
+        return None if vm is None or vm.wanted != "running" or started else vm
+
+    def _note_obstacle(self, vm: Vm) -> bool:
+        """Whether *vm* cannot be started now; :attr:`waiting` then says why."""
+        if absent := self._pools.absent(pools_of(vm, self._inventory.images)):
+            why = f"waiting for its pool: {absent.what}"
+        elif kind := self._tasks.busy(vm.id):
+            why = f"waiting for the task {kind}"
+        elif task := self._tasks.pending_rollback(vm.id):
+            why = f"waiting for the rollback of {task.kind}"
+        elif vm.id in self._launching or vm.id in self.guests:
+            why = "waiting for another QEMU that has its disks open"
+        else:
+            self.waiting.pop(vm.id, None)
+            return False
+        if self.waiting.get(vm.id) != why:
+            self.waiting[vm.id] = why
+            self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
+        return True
+
+    async def wait_automatic_start(self, id: str) -> None:
+        """Return once the node is not starting the VM by itself: a task must not begin beside that."""
+        while started := self._automatic_starts.get(id):
+            await started.wait()
+
+    async def wait_launched(self, id: str) -> None:
+        """Return once no QEMU of the VM is on its way into :attr:`guests`."""
+        while launched := self._launching.get(id):
+            await launched.wait()
 
     # --- Ending ----------------------------------------------------------------------------------
 
-    async def stop(self, machine: Vm, *, force: bool, within: float) -> None:
-        """Returns once it has ended. Harmless for one that does not run.
+    async def stop(
+        self, vm: Vm, *, force: bool, within: float, hurry: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Return once QEMU has ended. Harmless for a VM that is not running.
 
-        Raises VmUnresponsiveError: the guest did not shut down in time; it runs on.
+        Args:
+          within: Seconds that the guest has to shut down, unless *force*.
+          hurry: Polled meanwhile; true ends QEMU as *force* does.
+
+        Raises VmUnresponsiveError: the guest did not shut down in time, and is still running.
         """
-        guest = await self._guest_to_stop(machine)
+        guest = await self._guest_to_stop(vm)
         if guest is None:
             return
-        if not force:
-            await guest.ask_to_shut_down()
-            with trio.move_on_after(within):
-                await guest.ended.wait()
-            if not guest.ended.is_set():
-                raise VmUnresponsiveError(
-                    f"{machine.name} has not shut down",
-                    why=f"its guest was asked {within:g} s ago",
-                    remedy=f"wait and look again, or end it: novacron vm stop --force {machine.name}",
-                )
-        else:
+        if not force and vm.id not in self._only_disks:
+            # Asking resumes a paused guest, which must not run here and on another node.
+            check_here(vm)
+            await _shut_down(guest, within, hurry)
+        if not guest.ended.is_set():
             await guest.end()
         await guest.settled.wait()
 
@@ -330,6 +403,47 @@ class Power:
             return guest
 
 
+async def _shut_down(guest: Guest, within_seconds: float, hurry: Callable[[], bool]) -> None:
+    """Ask *guest* to shut down until it has, or until *hurry* says so."""
+
+    async def keep_asking() -> None:
+        while True:
+            next_press = trio.current_time() + PRESS_INTERVAL_SECONDS
+            with contextlib.suppress(VmError):
+                await guest.reached(PRESS_INTERVAL_SECONDS)
+                await guest.ask_to_shut_down()
+            await trio.sleep_until(next_press)
+
+    with trio.move_on_after(within_seconds):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_asking)
+            while not (guest.ended.is_set() or hurry()):
+                with trio.move_on_after(POLL_INTERVAL_SECONDS):
+                    await guest.ended.wait()
+            nursery.cancel_scope.cancel()
+        return
+    raise VmUnresponsiveError(
+        f"{guest.name} has not shut down",
+        why=guest.why or f"its guest was asked for {within_seconds:g} s",
+        remedy=f"wait and look again, or end it: novacron vm stop --force {guest.name}",
+    )
+
+
+@contextlib.contextmanager
+def _announced(under_way: dict[str, trio.Event], id: str) -> Iterator[None]:
+    over = under_way[id] = trio.Event()
+    try:
+        yield
+    finally:
+        del under_way[id]
+        over.set()
+
+
+def restarts_after(vm: Vm, *, clean: bool) -> bool:
+    """Whether the restart policy starts *vm* again after it has ended by itself."""
+    return vm.restart == "always" or (vm.restart == "on-failure" and not clean)
+
+
 def check_here(machine: Vm) -> None:
     """Raises VmConflictError: another node may run it, and two must never."""
     move = machine.move
@@ -337,7 +451,7 @@ def check_here(machine: Vm) -> None:
         raise VmConflictError(
             f"{machine.name} may run on {move.node_name} already",
             why="it was handed over, and that node has not said yet whether it runs there",
-            remedy=f"start {move.node_name}, or mend the way to it: then this node asks, and goes on. If it "
+            remedy=f"start {move.node_name}, or restore connectivity: then this node asks it. If it "
             "is gone for good, cancel the task vm.settle (`novacron task`)",
         )
 
@@ -346,6 +460,8 @@ def _sentence(guest: Guest, status: str) -> str:
     when = time.strftime("%Y-%m-%d %H:%M:%S")
     if guest.panicked:
         return f"its guest's kernel panicked at {when}"
+    if guest.internal_error:
+        return f"KVM reported an internal error at {when}; see its qemu.log"
     if guest.shut_down:
         return f"its guest shut down at {when}"
     if status == "exit 0":

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Sequence
+from functools import partial
+from itertools import takewhile
+
+import trio
+
 from novacron.orchestration.requests import OfVm, RestartVm, StopVm
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power, check_here
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import LONGEST_START_SECONDS
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Stored, Vm
 
 START_DEADLINE_SECONDS = LONGEST_START_SECONDS + 120.0
 """For a start task, its time in the queue included; more for a large guest."""
@@ -37,6 +44,17 @@ class RestartTask(TaskArguments):
     force: bool
 
 
+class _MaybeForced(Stored):
+    """What stop, restart and delete tasks have in common. A delete never asks the guest."""
+
+    force: bool = True
+
+
+_STARTING = (StartTask.KIND, RestartTask.KIND)
+_ENDING = (StopTask.KIND, RestartTask.KIND, "vm.delete")
+_MIGRATING = ("vm.migrate", "vm.settle")
+
+
 class PowerCommands:
     """Changes which state a VM is wanted in, and brings it there."""
 
@@ -57,15 +75,17 @@ class PowerCommands:
 
     async def start(self, request: OfVm, caller: str) -> Task:
         vm = self._inventory.machine(request.vm)
-        if vm.id in self._power.guests:
-            raise VmConflictError(f"{vm.name} runs already")
-        deadline_seconds = scaled_seconds(START_DEADLINE_SECONDS, vm.memory_bytes)
-        return await self._enqueue(StartTask(id=vm.id), vm, caller, deadline_seconds)
+        ahead = self._tasks.active(vm.id)
+        if vm.id in self._power.guests and all(task.kind != StopTask.KIND for task in ahead):
+            raise VmConflictError(f"{vm.name} is already running")
+        # The deadline includes the time in the queue, and a guest may get an hour to shut down.
+        deadline = None if ahead else scaled_seconds(START_DEADLINE_SECONDS, vm.memory_bytes)
+        return await self._enqueue(StartTask(id=vm.id), vm, caller, deadline_seconds=deadline)
 
     async def stop(self, request: StopVm, caller: str) -> Task:
         vm = self._inventory.machine(request.vm)
         stop = StopTask(id=vm.id, force=request.force, within=request.timeout)
-        return await self._enqueue(stop, vm, caller)
+        return await self._enqueue(stop, vm, caller, overtakes=request.force)
 
     async def restart(self, request: RestartVm, caller: str) -> Task:
         vm = self._inventory.machine(request.vm)
@@ -78,16 +98,29 @@ class PowerCommands:
         vm = self._inventory.machine(request.vm)
         guest = self._power.guest_of(vm)
         check_here(vm)
+        if vm.move is not None and vm.move.state == "arriving":
+            raise VmConflictError(
+                f"cannot resume {vm.name}",
+                why=f"it is still migrating here from {vm.move.node_name}",
+                remedy="wait for the migration: novacron task list",
+            )
         await guest.resume()
 
     async def _enqueue(
-        self, arguments: TaskArguments, vm: Vm, caller: str, deadline_seconds: float | None = None
+        self,
+        arguments: TaskArguments,
+        vm: Vm,
+        caller: str,
+        *,
+        overtakes: bool = False,
+        deadline_seconds: float | None = None,
     ) -> Task:
         return await self._tasks.enqueue(
             arguments,
             vm.name,
             caller=caller,
             holds=[vm.id],
+            overtakes=overtakes,
             deadline_seconds=deadline_seconds,
             # A node that went down meanwhile does it when it is back.
             resumes=True,
@@ -95,6 +128,10 @@ class PowerCommands:
 
     async def _start(self, context: TaskContext, start: StartTask) -> None:
         vm = self._inventory.machine(start.id)
+        if not context.task.caller and vm.wanted != "running":
+            # A rollback queued this start, and an operator's stop came in between.
+            await context.commit(result={"id": vm.id, "name": vm.name})
+            return
         if vm.id not in self._power.guests:
             self._power.restarts.pop(vm.id, None)
             self._power.last_exit.pop(vm.id, None)
@@ -102,23 +139,82 @@ class PowerCommands:
         await self._commit(context, vm, "running")
 
     async def _stop(self, context: TaskContext, stop: StopTask) -> None:
+        if context.task.overtakes:
+            await self._stop_at_once(context, stop.id)
+            return
         vm = self._inventory.machine(stop.id)
-        context.progress("" if stop.force else "waiting for the guest")
-        await self._power.stop(vm, force=stop.force, within=stop.within)
+        await self._shut_down(context, vm, force=stop.force, within_seconds=stop.within)
         await self._commit(context, vm, "stopped")
 
     async def _restart(self, context: TaskContext, restart: RestartTask) -> None:
         vm = self._inventory.machine(restart.id)
-        context.progress("" if restart.force else "waiting for the guest")
-        await self._power.stop(vm, force=restart.force, within=RESTART_SHUTDOWN_SECONDS)
-        await self._power.start(vm)
+        await self._shut_down(
+            context, vm, force=restart.force, within_seconds=RESTART_SHUTDOWN_SECONDS
+        )
+        await self._power.start(self._inventory.machine(vm.id))
         await self._commit(context, vm, "running")
 
+    async def _shut_down(
+        self, context: TaskContext, vm: Vm, *, force: bool, within_seconds: float
+    ) -> None:
+        def forced_task_waits() -> bool:
+            return any(
+                task.kind in _ENDING and _MaybeForced.model_validate(task.arguments).force
+                for task in self._tasks.active(vm.id)
+            )
+
+        context.progress("" if force else "waiting for the guest")
+        await self._power.stop(vm, force=force, within=within_seconds, hurry=forced_task_waits)
+
+    async def _stop_at_once(self, context: TaskContext, id: str) -> None:
+        """End QEMU beside the task that holds the VM. The record is written only after the earlier tasks
+        have ended, because they write it too; later ones wait for this one."""
+        if vm := self._inventory.machines.get(id):
+            check_here(vm)
+        earlier = list(takewhile(lambda task: task.id != context.task.id, self._tasks.active(id)))
+        await self._cancel_starts([task for task in earlier if task.state == "waiting"])
+        # Cancelled in the middle, a launch could leave a QEMU that appears after the stop.
+        await self._power.wait_launched(id)
+        await self._cancel_starts(earlier)
+        await self._end_qemu(id)
+        for task in earlier:
+            context.progress(f"stopped; waiting for {task.kind} to end")
+            with contextlib.suppress(KeyError):  # ended and forgotten meanwhile
+                await self._tasks.ended(task.id)
+        await self._power.wait_automatic_start(id)
+        await self._end_qemu(id)
+        if vm := self._inventory.machines.get(id):
+            check_here(vm)
+            await self._commit(context, vm, "stopped")
+        elif any(task.kind in _MIGRATING for task in earlier):
+            raise VmConflictError(
+                f"{context.task.subject} has migrated to another node and may be running there",
+                remedy=f"stop it again: novacron vm stop --force {context.task.subject}",
+            )
+        else:
+            await context.commit(result={"id": id, "name": context.task.subject})
+
+    async def _cancel_starts(self, tasks: Sequence[Task]) -> None:
+        async def cancel(task: Task) -> None:
+            with contextlib.suppress(VmConflictError, VmNotFoundError):  # it has ended
+                await self._tasks.cancel(task.id)
+
+        async with trio.open_nursery() as nursery:
+            for task in tasks:
+                if task.kind in _STARTING:
+                    nursery.start_soon(cancel, task)
+
+    async def _end_qemu(self, id: str) -> None:
+        vm = self._inventory.machines.get(id)
+        # During the hand-over, the migration decides which node's QEMU has the guest.
+        if vm is not None and not (vm.move and vm.move.state == "leaving"):
+            await self._power.stop(vm, force=True, within=0)
+
     async def _commit(self, context: TaskContext, vm: Vm, wanted: str) -> None:
-        changed = self._inventory.machine(vm.id).model_copy(update={"wanted": wanted})
-        if changed.on_node_loss == "restart":
-            await self._fence.share(await self._inventory.save(changed))
-        await context.commit(
-            self._inventory.to_record(changed), result={"id": changed.id, "name": changed.name}
+        if self._inventory.machine(vm.id).on_node_loss == "restart":
+            await self._fence.share(await self._inventory.update(vm.id, wanted=wanted))
+        await self._inventory.modify(
+            vm.id,
+            lambda current: current.model_copy(update={"wanted": wanted}),
+            store=partial(context.commit, result={"id": vm.id, "name": vm.name}),
         )
-        self._inventory.cache(changed)

@@ -30,7 +30,7 @@ def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObjec
         "id": machine.id,
         "name": machine.name,
         "state": guest.state if guest else _DOING.get(busy, "stopped"),
-        "why": guest.why if guest else "",
+        "why": guest.why if guest else power.waiting.get(machine.id, ""),
         "image": machine.image,
         "addresses": list(guest.addresses) if guest else [],
         "publish": [port.model_dump() for port in machine.published_ports()],

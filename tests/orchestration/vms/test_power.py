@@ -19,7 +19,7 @@ async def test_the_next_run_of_the_node_finds_a_machine_with_the_same_process(ho
     async with host.running() as parts:
         await until(lambda: state(parts, "web")["state"] == "running")
         assert state(parts, "web")["pid"] == pid
-        with pytest.raises(VmConflictError, match="runs already"):
+        with pytest.raises(VmConflictError, match="is already running"):
             await parts.machines.start(OfVm(vm="web"), "test")
 
 
@@ -31,7 +31,7 @@ async def test_a_machine_without_its_sockets_is_not_taken_for_stopped(host):
         (directory / name).unlink()
     async with host.running() as parts:
         await until(lambda: state(parts, "web")["state"] == "unresponsive")
-        with pytest.raises(VmConflictError, match="runs already"):
+        with pytest.raises(VmConflictError, match="is already running"):
             await parts.machines.start(OfVm(vm="web"), "test")
         await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
         assert state(parts, "web")["state"] == "stopped"

@@ -1,0 +1,59 @@
+"""Reads the host's stored records. One that cannot be read is reported and left as it is."""
+
+from __future__ import annotations
+
+import re
+from typing import TypeVar
+
+from pydantic import ValidationError
+
+from novacron.database.host_records import HostRecords
+from novacron.record import Record
+from novacron.vm.spec import Stored
+
+Model = TypeVar("Model", bound=Stored)
+
+
+class UnreadableRecord(Record):
+    """A stored record that is damaged, or that a later release wrote."""
+
+    subject: str
+    """VM, image or task."""
+    body: str
+    why: str
+
+    @property
+    def id(self) -> str:
+        """Empty if not even that can be found."""
+        return self._field("id")
+
+    @property
+    def name(self) -> str:
+        return self._field("name") or self.id or "without a name"
+
+    @property
+    def notice(self) -> str:
+        return (
+            f"the record of {self.subject} {self.name} cannot be read ({self.why}); it is kept but "
+            "not used. Run the release that wrote it, or restore vm/state.db from a backup"
+        )
+
+    def _field(self, name: str) -> str:
+        found = re.search(rf'"{name}":\s*"([\w.-]{{1,64}})"', self.body)
+        return found[1] if found else ""
+
+
+async def load_records(
+    records: HostRecords, kind: str, model: type[Model], subject: str
+) -> tuple[list[Model], list[UnreadableRecord]]:
+    """The records of *kind* that can be read, and the others. Raises DatabaseError."""
+    readable, unreadable = [], []
+    for body in await records.load(kind):
+        try:
+            readable.append(model.model_validate_json(body))
+        except ValidationError as exc:
+            # Without the value, which may be user data with a secret.
+            first = exc.errors(include_input=False)[0]
+            why = ": ".join(filter(None, (".".join(map(str, first["loc"])), first["msg"])))
+            unreadable.append(UnreadableRecord(subject, body, why))
+    return readable, unreadable

@@ -1,0 +1,168 @@
+"""Starts the VMs that should be running when the node starts."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from novacron.config.schema import OrchestrationSettings
+from novacron.database.host_records import HostRecords, Put
+from novacron.errors import NovaCronError
+from novacron.orchestration.containment import contained
+from novacron.orchestration.stored_records import load_records
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power, restarts_after
+from novacron.vm.errors import VmError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Stored, Vm
+
+log = logging.getLogger("novacron.agent")
+
+POLL_INTERVAL_SECONDS = 0.25
+
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+
+class _HostBoot(Stored):
+    id: str
+    pending: tuple[str, ...] = ()
+    """VMs that are still to be started in this boot. The node may restart while they wait for a pool."""
+
+
+class Autostart:
+    """After a reboot of the host, each VM's ``autostart`` decides. After a restart of the node alone, a VM
+    that ended meanwhile is treated by its ``restart``, as if the node had seen it end."""
+
+    def __init__(
+        self,
+        inventory: Inventory,
+        hypervisor: Hypervisor,
+        power: Power,
+        tasks: Tasks,
+        records: HostRecords,
+        settings: OrchestrationSettings,
+        fence: Fence,
+    ) -> None:
+        self._inventory = inventory
+        self._hypervisor = hypervisor
+        self._power = power
+        self._tasks = tasks
+        self._records = records
+        self._settings = settings
+        self._fence = fence
+        self._boot_id = ""
+        self._pending: set[str] = set()
+        self._always: set[str] = set()
+        """Those of the pending VMs that start although they were stopped."""
+
+    async def plan(self) -> Sequence[Vm]:
+        """The VMs to start. To be called before tasks run."""
+        self._boot_id = (await trio.to_thread.run_sync(_BOOT_ID.read_text)).strip()
+        boots, _ = await load_records(self._records, "host_boot", _HostBoot, "boot")
+        rebooted = not boots or boots[0].id != self._boot_id
+        left_over = set() if rebooted else set(boots[0].pending)
+        for vm in list(self._inventory.machines.values()):
+            if vm.id in self._power.guests:
+                continue
+            with contained("decide whether to start a VM", vm.name):
+                # An interrupted task may stop, migrate or delete it: then the task's result counts.
+                busy = bool(self._tasks.busy(vm.id))
+                if rebooted and vm.autostart == "always" and not busy:
+                    self._always.add(vm.id)
+                    self._pending.add(vm.id)
+                elif vm.wanted != "running":
+                    continue
+                elif vm.id in left_over or await self._starts_again(vm, rebooted=rebooted):
+                    self._pending.add(vm.id)
+                elif not busy:
+                    await self._inventory.update(vm.id, wanted="stopped")
+        if rebooted or self._pending != left_over:
+            await self._save_pending()
+        return [vm for vm in self._inventory.machines.values() if vm.id in self._pending]
+
+    async def _starts_again(self, vm: Vm, *, rebooted: bool) -> bool:
+        if rebooted:
+            return vm.autostart != "never"
+        return restarts_after(vm, clean=await self._hypervisor.how_it_ended(vm.id) == "exit 0")
+
+    async def _save_pending(self) -> None:
+        boot = _HostBoot(id=self._boot_id, pending=tuple(sorted(self._pending)))
+        with contained("record which VMs are still to be started"):
+            await self._records.apply(Put("host_boot", "host", None, boot.model_dump_json()))
+
+    async def start_all(self, vms: Sequence[Vm]) -> None:
+        """Each once those in its ``after`` are ready, a few at a time."""
+        if not vms:
+            return
+        log.info("starting %d virtual machines", len(vms))
+        ready = {vm.id: trio.Event() for vm in vms}
+        slots = trio.CapacityLimiter(self._settings.parallel_starts)
+
+        async def start(vm: Vm) -> None:
+            with contained("start a VM with the node", vm.name):
+                await self._start(vm, ready, slots)
+            self._pending.discard(vm.id)
+            await self._save_pending()
+            with contained("tell whether a VM is ready", vm.name):
+                await self._until_ready(vm)
+            ready[vm.id].set()
+
+        async with trio.open_nursery() as nursery:
+            for vm in vms:
+                nursery.start_soon(start, vm)
+
+    async def _start(
+        self, vm: Vm, ready: dict[str, trio.Event], slots: trio.CapacityLimiter
+    ) -> None:
+        await self._fence.wait_settled(vm.id)
+        if vm.id in self._always and vm.wanted != "running" and not self._tasks.busy(vm.id):
+            # Before any wait, so that `vm stop` can call the start off.
+            await self._inventory.update(vm.id, wanted="running")
+        await self._wait_for_dependencies(vm, ready)
+        try:
+            await self._power.start_when_possible(vm.id, slots)
+        except NovaCronError as exc:
+            self._power.last_exit[vm.id] = f"it was not started with the node: {exc}"
+            self._power.retry_start(vm.id)
+            raise
+
+    async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:
+        """A cycle, or a VM that never gets ready, ends with the time-out: *vm* is started anyway."""
+        others = [one for one in self._inventory.machines.values() if one.name in vm.after]
+        with trio.move_on_after(self._settings.ready_timeout) as scope:
+            for other in others:
+                if other.id in ready and other.id != vm.id:
+                    await ready[other.id].wait()
+        if scope.cancelled_caught:
+            log.warning(
+                "a VM is started although those before it are not ready after %g s",
+                self._settings.ready_timeout,
+                extra={"vm": vm.name, "after": [other.name for other in others]},
+            )
+
+    async def _until_ready(self, vm: Vm) -> None:
+        guest = self._power.guests.get(vm.id)
+        if guest is None or vm.ready == "started":
+            return
+        with trio.move_on_after(self._settings.ready_timeout):
+            while True:
+                if guest.ended.is_set() or await _is_ready(vm, guest):
+                    return
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+async def _is_ready(vm: Vm, guest: Guest) -> bool:
+    if vm.ready == "agent":
+        return await guest.agent.answers()
+    with contextlib.suppress(VmError, OSError):
+        stream = await guest.port(int(vm.ready.removeprefix("tcp:")))
+        await stream.aclose()
+        return True
+    return False
