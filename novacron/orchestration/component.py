@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
@@ -32,6 +33,7 @@ from novacron.environment import Environment, Identity
 from novacron.errors import NovaCronError
 from novacron.ml.component import Ml
 from novacron.network import Network
+from novacron.orchestration.containment import contained, keep_running
 
 if TYPE_CHECKING:
     from novacron.database.store import DatabaseFullError
@@ -150,7 +152,8 @@ class Orchestration(Announcer, ObservableComponent):
         self.tasks, self.events = parts.tasks, parts.events
         self.usage = parts.usage
         await self.failover.open()
-        await self.doctor.remove_leftovers()
+        with contained("remove what the doctor left behind"):
+            await self.doctor.remove_leftovers()
         async with trio.open_nursery() as nursery:
             problems = await parts.find(nursery)
             self._opened.set()
@@ -159,15 +162,19 @@ class Orchestration(Announcer, ObservableComponent):
                 log.warning("%s", problem)
             nursery.start_soon(self.failover.run)
             await parts.agent.run(nursery, self.failover.before_task)
-            nursery.start_soon(self.drains.after_start)
-            nursery.start_soon(parts.usage.run)
-            nursery.start_soon(parts.troubles.run)
-            nursery.start_soon(parts.indexer.run)
-            nursery.start_soon(self.neighbours.run)
-            nursery.start_soon(self._follow_renames)
-            nursery.start_soon(self._gossip)
-            nursery.start_soon(self.rebalancer.run, self._settings.rebalance_after)
-            with contextlib.suppress(NovaCronError):
+            rebalance = partial(self.rebalancer.run, self._settings.rebalance_after)
+            for doing, loop in (
+                ("bring VMs back after a host shutdown", self.drains.after_start),
+                ("sample usage", parts.usage.run),
+                ("update the metrics of VMs and pools", parts.troubles.run),
+                ("index images", parts.indexer.run),
+                ("watch the other nodes", self.neighbours.run),
+                ("follow renamed VMs", self._follow_renames),
+                ("exchange host reports", self._gossip),
+                ("rebalance VMs", rebalance),
+            ):
+                nursery.start_soon(keep_running, doing, loop)
+            with contained("probe QEMU"), contextlib.suppress(NovaCronError):
                 # Without QEMU the node is healthy; who wants a machine is told.
                 await parts.hypervisor.probe_host()
 

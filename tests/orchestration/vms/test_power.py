@@ -89,7 +89,8 @@ async def test_after_a_reboot_machines_start_as_their_autostart_says(host):
         await until(lambda: state(parts, "always")["state"] == "running")
         pids = {vm["name"]: vm["pid"] for vm in parts.machines.list()}
         assert (pids["stopped"], pids["never"]) == (None, None)
-        started = [event["name"] for event in (await parts.events.read(0, kind="vm"))["events"]]
+        events = (await parts.events.read(0, kind="vm"))["events"]
+        started = [event["name"] for event in events if event["data"].get("state") == "running"]
         assert started.index("last") < started.index("always")
 
 
