@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -13,6 +14,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
 from novacron.ml.component import Ml
+from novacron.orchestration.containment import keep_running
 from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.metrics.troubles import TroubleMetrics
@@ -195,7 +197,9 @@ class Parts:
         """Take over the machines that run, and look at the pools. Returns what is wrong with these."""
         await self.power.find(nursery)
         problems = await self.pools.prepare()
-        nursery.start_soon(self.pools.monitor, self._pool_changed)
+        nursery.start_soon(
+            keep_running, "watch the pools", partial(self.pools.monitor, self._pool_changed)
+        )
         return problems
 
     def _pool_changed(self, pool: Pool) -> None:

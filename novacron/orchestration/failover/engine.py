@@ -19,6 +19,7 @@ from novacron.cluster.fence.owners import NOBODY, Owner, Owners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
+from novacron.orchestration.containment import contained, keep_running
 from novacron.orchestration.failover.contract import Hosted
 from novacron.orchestration.failover.core import Seen, may_try, pause, step
 from novacron.vm.errors import VmUnavailableError
@@ -218,8 +219,8 @@ class Failover:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            nursery.start_soon(self._look_out)
-            nursery.start_soon(self._tend_always)
+            nursery.start_soon(keep_running, "watch for lost nodes", self._look_out)
+            nursery.start_soon(keep_running, "share VMs", self._tend_always)
             failure = ""
             while True:
                 began = trio.current_time()
@@ -280,6 +281,8 @@ class Failover:
                 return
             except NovaCronError as exc:
                 log.warning("a machine is not shared with other nodes: %s", exc, extra={"vm": id})
+            except Exception:
+                log.exception("cannot share a VM with other nodes", extra={"vm": id})
 
     async def _tend(self, id: str) -> None:
         described = None if self.why_not() else self._hosted.description(id)
@@ -414,7 +417,8 @@ class Failover:
                 if isinstance(rank, str):
                     self._refuse(id, rank)
                 elif may_try(rank, self._now() - self._free[id]):
-                    await self._take(id, free[id], wanted[id])
+                    with contained("take a VM over", id):
+                        await self._take(id, free[id], wanted[id])
 
     def _refuse(self, id: str, why: str) -> None:
         if self.refusals.get(id) != why:
@@ -462,6 +466,8 @@ class Failover:
         except NovaCronError as exc:
             async with self._turn:
                 await self._give_up(id, exc)
+        except Exception:
+            log.exception("cannot start a VM that was taken over", extra={"vm": id})
 
     async def _give_up(self, id: str, why: NovaCronError) -> None:
         """Leave a machine that does not run here to the next node."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import Counter
+from functools import partial
 from math import inf
 from typing import Final
 
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.containment import keep_running
 from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
@@ -104,13 +106,15 @@ class Replication:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sweep)
             for id in self._rounds:
-                nursery.start_soon(self._attend, id)
+                nursery.start_soon(keep_running, f"replicate VM {id}", partial(self._attend, id))
             while True:
                 position = self._events.number - 1
                 for id in self._machines.keys() - self._rounds.keys():
                     if self._wanted(id):
                         self._rounds[id] = _Rounds()
-                        nursery.start_soon(self._attend, id)
+                        nursery.start_soon(
+                            keep_running, f"replicate VM {id}", partial(self._attend, id)
+                        )
                 await self._events.read(position, SWEEP, "vm")
                 await trio.sleep(LOOK / 5)
 

@@ -169,8 +169,7 @@ class PowerCommands:
     async def _stop_at_once(self, context: TaskContext, id: str) -> None:
         """End QEMU beside the task that holds the VM. The record is written only after the earlier tasks
         have ended, because they write it too; later ones wait for this one."""
-        if vm := self._inventory.machines.get(id):
-            check_here(vm)
+        self._check_no_handover(id)
         earlier = list(takewhile(lambda task: task.id != context.task.id, self._tasks.active(id)))
         await self._cancel_starts([task for task in earlier if task.state == "waiting"])
         # Cancelled in the middle, a launch could leave a QEMU that appears after the stop.
@@ -184,7 +183,6 @@ class PowerCommands:
         await self._power.wait_automatic_start(id)
         await self._end_qemu(id)
         if vm := self._inventory.machines.get(id):
-            check_here(vm)
             await self._commit(context, vm, "stopped")
         elif any(task.kind in _MIGRATING for task in earlier):
             raise VmConflictError(
@@ -205,10 +203,15 @@ class PowerCommands:
                     nursery.start_soon(cancel, task)
 
     async def _end_qemu(self, id: str) -> None:
-        vm = self._inventory.machines.get(id)
-        # During the hand-over, the migration decides which node's QEMU has the guest.
-        if vm is not None and not (vm.move and vm.move.state == "leaving"):
+        self._check_no_handover(id)
+        if vm := self._inventory.machines.get(id):
             await self._power.stop(vm, force=True, within=0)
+
+    def _check_no_handover(self, id: str) -> None:
+        """While a migration hands the VM over, ending the QEMU here might leave it running there."""
+        vm = self._inventory.machines.get(id)
+        if vm is not None and any(task.kind in _MIGRATING for task in self._tasks.active(id)):
+            check_here(vm)
 
     async def _commit(self, context: TaskContext, vm: Vm, wanted: str) -> None:
         if self._inventory.machine(vm.id).on_node_loss == "restart":
