@@ -105,4 +105,8 @@ class OrchestrationSettings(Section):
         le=86400,
         description="Seconds that this host must have been fuller than fill_to, with room elsewhere, until a machine leaves it by itself: the one whose move gains most. 0: none does.",
     )
+    trash_retention: Seconds = Field(
+        7 * 86400.0,
+        description="Seconds for which the trash keeps what a restore, a rollback, a fail-over or the removal of a disk displaced. Only time in which the node runs counts.",
+    )
     keep_tasks: int = Field(500, ge=10, le=100000, description="Ended tasks that are kept.")

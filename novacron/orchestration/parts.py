@@ -44,9 +44,10 @@ from novacron.orchestration.vms.power_commands import PowerCommands
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.service import Machines
 from novacron.orchestration.vms.snapshots import Snapshots
+from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pools import Pool, Pools, pools_of
 
 
@@ -66,6 +67,9 @@ class Parts:
         self.tasks = Tasks(self.records, self.events, settings)
         self.pools = Pools(vm_settings, data, NodeEvidence(self.inventory, self.tasks, peers))
         self.pool_sharing = PoolSharing(self.pools, peers)
+        self.trash_store = TrashStore(
+            self.records, self.inventory, self.pools, settings.trash_retention
+        )
         self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes, ml)
         self.replica_index = ReplicaIndex(self.records)
         self.replication_status = ReplicationStatus(self.records)
@@ -133,7 +137,7 @@ class Parts:
             node_name,
             self.fence,
         )
-        self.images = Images(self.inventory, self.pools, self.tasks, self.replica_index.users)
+        self.images = Images(self.inventory, self.pools, self.tasks, self._other_image_users)
         self.migration = MigrationSource(
             self.inventory,
             self.pools,
@@ -175,6 +179,9 @@ class Parts:
     def _running(self) -> Sequence[Vm]:
         return self.power.running()
 
+    def _other_image_users(self, image: Image) -> list[str]:
+        return self.replica_index.users(image) + self.trash_store.image_users(image)
+
     def _changed(self, guest: Guest) -> None:
         self.power.publish_state(guest)
 
@@ -185,6 +192,7 @@ class Parts:
         """
         notices = await self.records.open()
         await self.inventory.open()
+        await self.trash_store.open()
         await self.tasks.open()
         await self.admission.open()
         await self.replica_index.open()

@@ -81,6 +81,19 @@ class Hardware(Stored, HardwareSettings):
         return [port for nic in self.nics if nic.kind == "user" for port in nic.publish]
 
 
+DisplacedBy = Literal["restore", "rollback", "disk-remove", "fail-over", "orphan"]
+
+
+class Displaced(Stored):
+    """Marks a snapshot record as an entry of the trash."""
+
+    reason: DisplacedBy
+    scope: Literal["state", "disk"] = "state"
+    """state: all disks of the VM. disk: one that was taken from it."""
+    expires_at: float
+    """Seconds since the epoch, by the clock of the node that displaced it."""
+
+
 class Snapshot(Stored):
     """A machine's state at one time: the layers below the ones written since, and its memory."""
 
@@ -98,6 +111,8 @@ class Snapshot(Stored):
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
     """The machine's, then; None: as it is now."""
+    displaced: Annotated[Displaced | None, Since(FIRST_SPEC_VERSION)] = None
+    """An older node keeps an entry of the trash as an ordinary snapshot."""
 
 
 class Move(Stored):
@@ -171,6 +186,10 @@ class Vm(VmSpec):
     """How it came here, if so."""
     move: Move | None = None
     """The last one between nodes, while it matters."""
+
+    def visible_snapshots(self) -> list[Snapshot]:
+        """Its snapshots without the entries of the trash."""
+        return [snapshot for snapshot in self.snapshots if snapshot.displaced is None]
 
     def hardware(self) -> Hardware:
         return Hardware.model_validate(

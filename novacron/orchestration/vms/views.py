@@ -75,7 +75,7 @@ def details(machine: Vm, guest: Guest | None, used: dict[str, int], directory: s
                 "size_bytes": snapshot.memory_bytes,
                 "current": snapshot.id == machine.current,
             }
-            for snapshot in machine.snapshots
+            for snapshot in machine.visible_snapshots()
         ],
         **_settings(machine, listed=False),
         "machine_type": machine.machine_type,

@@ -1,0 +1,1 @@
+"""The trash: what restores, rollbacks and fail-overs displace, kept for a stated time."""

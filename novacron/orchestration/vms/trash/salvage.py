@@ -1,0 +1,72 @@
+"""The spec of a VM of which only files are left, as far as they tell."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
+from novacron.units import MIB
+from novacron.vm.qemu.command_line import FIRST_DISK_SLOT
+from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm, new_id
+from novacron.vm.storage import trash
+from novacron.vm.storage.pools import Pools
+
+GUESSED_MEMORY_BYTES = 1024 * MIB
+_PLACEHOLDER_MAC = "52:54:00:00:00:00"
+"""A restored VM gets new addresses."""
+
+
+async def salvage(
+    pools: Pools,
+    images: Iterable[Image],
+    vm_id: str,
+    name: str,
+    directories: Mapping[str, str],
+    displaced: Displaced,
+) -> Vm:
+    """A VM with one entry for the overlays that were written last, and one for each other branch."""
+    image_ids = {image.file: image.id for image in images}
+    branches: list[tuple[float, Disk]] = []
+    home, firmware = min(directories), "bios"
+    for pool_name, directory in directories.items():
+        pool = pools.get(pool_name)
+        if "uefi-variables.fd" in await trash.file_names(pool, directory):
+            home, firmware = pool_name, "uefi"
+        overlays = await trash.read_overlays(pool, directory)
+        backing = {one.backing_overlay for one in overlays.values()}
+        for top in (one for one in overlays.values() if one.name not in backing):
+            base = top
+            for _ in overlays:
+                base = overlays.get(base.backing_overlay, base)
+            disk = Disk(
+                name=top.name.partition(".")[0],
+                pool=pool_name,
+                file=trash.with_vm(top.name, vm_id),
+                size_bytes=top.size_bytes,
+                image=image_ids.get(base.backing_image),
+                slot=FIRST_DISK_SLOT,
+            )
+            branches.append((top.modified_at, disk))
+    by_age = [disk for _, disk in sorted(branches, key=lambda branch: branch[0])]
+    latest = {disk.name: disk for disk in by_age}
+    in_boot_order = sorted(latest.values(), key=lambda disk: (disk.name != "root", disk.name))
+    vm = Vm.model_validate(
+        {
+            "id": vm_id,
+            "name": name or f"vm-{vm_id[:8]}",
+            "pool": home,
+            "memory_bytes": GUESSED_MEMORY_BYTES,
+            "firmware": firmware,
+            "nics": (Nic(mac=_PLACEHOLDER_MAC),),
+            "disks": tuple(
+                disk.model_copy(update={"slot": FIRST_DISK_SLOT + index})
+                for index, disk in enumerate(in_boot_order)
+            ),
+        }
+    )
+    older = [disk for disk in by_age if latest[disk.name] is not disk]
+    snapshots = (
+        displaced_state(vm, new_id(), displaced),
+        *(displaced_disk(vm, disk, new_id(), displaced) for disk in older),
+    )
+    return vm.model_copy(update={"snapshots": snapshots})

@@ -1,0 +1,273 @@
+"""What is in this node's trash, and the way in for VMs that are gone and for orphaned files."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+import trio
+
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.errors import NovaCronError
+from novacron.orchestration.references import find
+from novacron.orchestration.vms.inventory import Inventory, images_of
+from novacron.orchestration.vms.trash.entries import (
+    Entry,
+    Folder,
+    disks_of,
+    displaced_state,
+    entries_of_folder,
+    entries_of_vm,
+    with_snapshot,
+    without_snapshot,
+)
+from novacron.orchestration.vms.trash.salvage import salvage
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.spec import Displaced, DisplacedBy, Image, Vm, new_id
+from novacron.vm.storage import trash, volumes
+from novacron.vm.storage.pools import Pool, Pools
+
+log = logging.getLogger("novacron.trash")
+
+FOLDER_RECORD: Final = "trash"
+SAME_MOVE_SECONDS: Final = 60.0
+"""Directories of one VM in several pools belong together if they were moved within this time."""
+
+
+class TrashStore:
+    def __init__(
+        self, records: HostRecords, inventory: Inventory, pools: Pools, retention_seconds: float
+    ) -> None:
+        self._records = records
+        self._inventory = inventory
+        self._pools = pools
+        self.retention_seconds = retention_seconds
+        self._folders: dict[str, Folder] = {}
+        self._moving = trio.Lock()
+
+    async def open(self) -> None:
+        for body in await self._records.load(FOLDER_RECORD):
+            folder = Folder.model_validate_json(body)
+            self._folders[folder.id] = folder
+
+    # --- Looking ---------------------------------------------------------------------------------
+
+    @property
+    def folders(self) -> Mapping[str, Folder]:
+        return self._folders
+
+    def entries(self) -> list[Entry]:
+        """Oldest first."""
+        found = [one for vm in self._inventory.machines.values() for one in entries_of_vm(vm)]
+        found += [one for folder in self._folders.values() for one in entries_of_folder(folder)]
+        # A fail-over that was undone leaves a VM's entries both with the VM and in a folder: once is enough.
+        unique = {entry.id: entry for entry in reversed(found)}
+        return sorted(unique.values(), key=lambda entry: entry.created_at)
+
+    def find(self, reference: str) -> Entry:
+        """Raises VmNotFoundError, VmInvalidError."""
+        known = {entry.id: entry for entry in self.entries()}
+        return find(reference, known, lambda entry: "", "trash entry", "novacron trash list")
+
+    def has(self, reference: str) -> bool:
+        try:
+            self.find(reference)
+        except VmNotFoundError:
+            return False
+        return True
+
+    def image_users(self, image: Image) -> list[str]:
+        """The entries of VMs that are gone which need *image*. A VM that exists answers for its own."""
+        return [
+            f"the trash entry {entry.id[:8]}"
+            for folder in self._folders.values()
+            if folder.vm is not None and image.id in images_of(folder.vm)
+            for entry in entries_of_folder(folder)
+        ]
+
+    def count_in(self, pool: str) -> int:
+        """How many entries take space in the pool with this name."""
+        return sum(pool in pools_of(entry) for entry in self.entries())
+
+    # --- Putting in ------------------------------------------------------------------------------
+
+    def mark(self, reason: DisplacedBy) -> Displaced:
+        """The mark of what is displaced now."""
+        return Displaced(reason=reason, expires_at=time.time() + self.retention_seconds)
+
+    async def keep_vm(self, vm: Vm, reason: DisplacedBy) -> list[Entry]:
+        """Move the files of *vm*, whose QEMU has ended, to the trash. Call it before the VM's record is
+        dropped. It needs no free space in a pool, and can be repeated after a crash.
+
+        Raises VmError: a pool of the VM is unavailable.
+        """
+        state = displaced_state(vm, new_id(), self.mark(reason))
+        return await self._keep(with_snapshot(vm, state), pools_of_vm(vm))
+
+    async def keep_entries(self, vm: Vm) -> list[Entry]:
+        """Like :meth:`keep_vm` for a VM that is deleted: only its trash entries outlive it."""
+        rest = vm
+        for snapshot in vm.visible_snapshots():
+            rest = without_snapshot(rest, snapshot.id)
+        entries = await self._keep(rest.model_copy(update={"disks": ()}), pools_of_vm(vm))
+        for folder in list(self._folders.values()):
+            if folder.vm is not None and folder.vm.id == vm.id and not folder.vm.disks:
+                await self._prune(folder, [one.id for one in vm.visible_snapshots()])
+        return entries
+
+    async def _keep(self, vm: Vm, pool_names: Iterable[str]) -> list[Entry]:
+        pools = await self.available(pool_names)
+        folder_id, directories = new_id(), {}
+        async with self._moving:
+            # Recorded last: a record that came first could claim the directory of a VM that has returned.
+            with trio.CancelScope(shield=True):
+                for pool in pools:
+                    target = trash.vm_directory(vm.id, folder_id)
+                    if await trash.move(pool, volumes.directory_of(vm.id), target):
+                        directories[pool.name] = target
+                        continue
+                    for found in await self._unrecorded(pool):
+                        if found.vm_id == vm.id and not found.vm_name:
+                            directories[pool.name] = found.directory
+                if not directories:
+                    return []
+                return await self._add(
+                    Folder(id=folder_id, directories=directories, created_at=time.time(), vm=vm)
+                )
+
+    async def keep_orphans(self, pool_name: str, paths: Sequence[str]) -> list[Entry]:
+        """Move files and VM directories that no record names to the trash. *paths* are relative to the pool.
+
+        Raises VmError: the pool is unavailable.
+        """
+        [pool] = await self.available([pool_name])
+        entries, files = [], []
+        async with self._moving:
+            for path in paths:
+                if (vm_id := trash.vm_of_directory(path)) is None:
+                    files.append(path)
+                    continue
+                target = trash.vm_directory(vm_id, new_id())
+                if await trash.move(pool, path, target):
+                    entries += await self._adopt(vm_id, "", {pool.name: target}, "orphan")
+            if files:
+                folder_id = new_id()
+                directory = trash.files_directory(folder_id)
+                folder = Folder(
+                    id=folder_id,
+                    directories={pool.name: directory},
+                    created_at=time.time(),
+                    files=tuple(files),
+                    displaced=self.mark("orphan"),
+                )
+                entries += await self._add(folder)
+                for file in files:
+                    await trash.move(pool, file, f"{directory}/{file}")
+        return entries
+
+    async def adopt_unrecorded(self) -> None:
+        """Record what an earlier release or a crash left in the trash of this node's own pools."""
+        async with self._moving:
+            groups: list[tuple[trash.Found, dict[str, str]]] = []
+            for pool in self._pools.all():
+                try:
+                    await self._pools.check(pool)
+                    await trash.prepare(pool)
+                except NovaCronError as exc:
+                    log.debug("the trash of a pool is skipped: %s", exc)
+                    continue
+                # In a shared pool it may be on another node's record.
+                for found in [] if pool.shared else await self._unrecorded(pool):
+                    for first, directories in groups:
+                        close = abs(first.moved_at - found.moved_at) < SAME_MOVE_SECONDS
+                        if first.vm_id == found.vm_id and close and pool.name not in directories:
+                            directories[pool.name] = found.directory
+                            break
+                    else:
+                        groups.append((found, {pool.name: found.directory}))
+            for found, directories in groups:
+                if found.vm_name:
+                    await self._adopt(found.vm_id, found.vm_name, directories, "fail-over")
+                elif found.vm_id not in self._inventory.machines:
+                    # With the VM on record, the interrupted move is repeated by whoever began it.
+                    await self._adopt(found.vm_id, "", directories, "orphan")
+
+    async def _unrecorded(self, pool: Pool) -> list[trash.Found]:
+        recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
+        return [found for found in await trash.find_vms(pool) if found.directory not in recorded]
+
+    async def _adopt(
+        self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
+    ) -> list[Entry]:
+        images = list(self._inventory.images.values())
+        vm = await salvage(self._pools, images, vm_id, name, directories, self.mark(reason))
+        folder = Folder(id=new_id(), directories=directories, created_at=time.time(), vm=vm)
+        return await self._add(folder)
+
+    async def _add(self, folder: Folder) -> list[Entry]:
+        await self._save(folder)
+        entries = entries_of_folder(folder)
+        for entry in entries:
+            announce(entry)
+        return entries
+
+    async def _save(self, folder: Folder) -> None:
+        with trio.CancelScope(shield=True):
+            await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
+            self._folders[folder.id] = folder
+
+    # --- Taking out ------------------------------------------------------------------------------
+
+    async def purge(self, folder: Folder, entry_id: str) -> None:
+        """Delete an entry of *folder* with the files that no other entry needs. Can be repeated."""
+        pools = await self.available(folder.directories)
+        if folder.vm is not None and any(one.id != entry_id for one in entries_of_folder(folder)):
+            rest = folder.model_copy(update={"vm": without_snapshot(folder.vm, entry_id)})
+            await self._save(rest)
+            await self._prune(rest, [entry_id])
+            return
+        for pool in pools:
+            await trash.remove(pool, folder.directories[pool.name])
+        with trio.CancelScope(shield=True):
+            await self._records.apply(Remove(FOLDER_RECORD, folder.id))
+            self.forget(folder.id)
+
+    def forget(self, folder_id: str) -> None:
+        """Call it once the folder's record is removed."""
+        self._folders.pop(folder_id, None)
+
+    async def _prune(self, folder: Folder, snapshots_dropped: Sequence[str]) -> None:
+        assert folder.vm is not None
+        kept = [disk for snapshot in folder.vm.snapshots for disk in disks_of(snapshot)]
+        for name, directory in folder.directories.items():
+            files = [disk.file for disk in kept if disk.pool == name]
+            await trash.prune(self._pools.get(name), directory, files, snapshots_dropped)
+
+    async def available(self, names: Iterable[str]) -> list[Pool]:
+        """The pools with these names. Raises VmError: one of them is absent."""
+        pools = [self._pools.get(name) for name in sorted(names)]
+        for pool in pools:
+            await self._pools.check(pool)
+        return pools
+
+
+def pools_of_vm(vm: Vm) -> set[str]:
+    """Names of the pools in which *vm* has a directory."""
+    disks = [disk for disk in vm.disks if disk.kind == "disk"]
+    disks += [disk for snapshot in vm.snapshots for disk in disks_of(snapshot)]
+    return {vm.pool, *(disk.pool for disk in disks)}
+
+
+def pools_of(entry: Entry) -> set[str]:
+    return set(entry.folder.directories) if entry.folder else {disk.pool for disk in entry.disks}
+
+
+def announce(entry: Entry) -> None:
+    log.warning(
+        "%s: `novacron trash restore %s` brings it back",
+        entry.describe(),
+        entry.id[:8],
+        extra={"vm": entry.vm.name} if entry.vm else {},
+    )

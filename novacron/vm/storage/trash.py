@@ -1,0 +1,253 @@
+"""The trash of a pool: directories of VMs that are gone, and orphaned files.
+
+A VM's directory is renamed to ``trash/VM_ID.FOLDER_ID``, which needs no free space and keeps it as deep in
+the pool as before, so that its overlays still find their images. Release ca96932b used
+``superseded/NAME.TIME/machines/VM_ID``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import struct
+from collections.abc import Callable, Collection, Iterable
+from pathlib import Path, PurePosixPath
+from typing import Final, TypeVar
+
+import trio
+
+from novacron.durable import fsync_directory
+from novacron.record import Record
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.storage import qemu_img, volumes
+from novacron.vm.storage.pools import Pool
+
+Result = TypeVar("Result")
+
+TRASH: Final = "trash"
+SUPERSEDED: Final = "superseded"
+_QCOW2_HEADER: Final = struct.Struct(">4sIQIIQIIQ")
+_MAX_BACKING_NAME_BYTES: Final = 1023
+_MAX_L1_BYTES: Final = 32 * 1024**2
+
+
+class Overlay(Record):
+    """A qcow2 file, as its header describes it."""
+
+    name: str
+    backing: str
+    """The backing file as the header names it; empty: it has none."""
+    size_bytes: int
+    written: bool
+    modified_at: float
+
+    @property
+    def backing_overlay(self) -> str:
+        """The name of the backing file if that belongs to the same VM."""
+        return "" if self.backing_image else base_name(self.backing)
+
+    @property
+    def backing_image(self) -> str:
+        path = PurePosixPath(self.backing)
+        return path.name if path.parent.name == "images" else ""
+
+
+class Found(Record):
+    """A VM's directory in the trash."""
+
+    directory: str
+    vm_id: str
+    vm_name: str
+    """Empty where the directory does not tell."""
+    moved_at: float
+
+
+def base_name(file: str) -> str:
+    return PurePosixPath(file).name
+
+
+def vm_directory(vm_id: str, folder_id: str) -> str:
+    return f"{TRASH}/{vm_id}.{folder_id}"
+
+
+def files_directory(folder_id: str) -> str:
+    return f"{TRASH}/{folder_id}"
+
+
+def vm_of_directory(path: str) -> str | None:
+    """The id of the VM whose own directory *path* is."""
+    name = base_name(path)
+    return name if path == volumes.directory_of(name) else None
+
+
+def with_vm(file: str, vm_id: str) -> str:
+    """*file* of one VM, once its directory belongs to the VM *vm_id*."""
+    return f"{volumes.directory_of(vm_id)}/{base_name(file)}"
+
+
+async def prepare(pool: Pool) -> None:
+    """Create the trash while there is space for a directory."""
+    await _run(pool, lambda: pool.place(TRASH).mkdir(mode=0o700, exist_ok=True))
+
+
+async def move(pool: Pool, source: str, target: str) -> bool:
+    """Rename durably. Returns False where *source* is missing.
+
+    Raises VmConflictError: both exist.
+    """
+
+    def run() -> bool:
+        old, new = pool.place(source), pool.place(target)
+        if not os.path.lexists(old):
+            return False
+        if os.path.lexists(new):
+            raise VmConflictError(
+                f"cannot move {source} in the pool {pool.name}",
+                why=f"{new} exists",
+                remedy="run `novacron pool check`",
+            )
+        new.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+        old.rename(new)
+        for directory in (new.parent, new.parent.parent, old.parent):
+            fsync_directory(directory)
+        return True
+
+    return await _run(pool, run)
+
+
+async def remove(pool: Pool, directory: str) -> None:
+    """Delete what is left of a directory in the trash."""
+    area, name, *_ = PurePosixPath(directory).parts
+    if area not in (TRASH, SUPERSEDED) or name == "..":
+        raise ValueError(f"{directory} is not in the trash")
+
+    def run() -> None:
+        with contextlib.suppress(FileNotFoundError):
+            shutil.rmtree(pool.path / area / name)
+            fsync_directory(pool.path / area)
+
+    await _run(pool, run)
+
+
+async def prune(
+    pool: Pool, directory: str, volumes_kept: Iterable[str], snapshots_dropped: Collection[str]
+) -> None:
+    """Delete the overlays that none of *volumes_kept* needs, and the other files of some snapshots."""
+    overlays = await read_overlays(pool, directory)
+    needed = _with_backing(overlays, volumes_kept)
+
+    def run() -> None:
+        for path in _listing(pool.place(directory)):
+            unneeded = path.name in overlays and path.name not in needed
+            if unneeded or path.name.partition(".")[0] in snapshots_dropped:
+                path.unlink(missing_ok=True)
+
+    await _run(pool, run)
+
+
+async def find_vms(pool: Pool) -> list[Found]:
+    def run() -> list[Found]:
+        found = []
+        for path in _listing(pool.place(TRASH)):
+            vm_id, dot, _ = path.name.partition(".")
+            if dot and path.is_dir():
+                found.append(Found(f"{TRASH}/{path.name}", vm_id, "", path.stat().st_ctime))
+        for place in _listing(pool.place(SUPERSEDED)):
+            name = place.name.rpartition(".")[0]
+            found += [
+                Found(str(path.relative_to(pool.path)), path.name, name, place.stat().st_mtime)
+                for path in _listing(place / "machines")
+            ]
+        return found
+
+    return await _run(pool, run)
+
+
+async def file_names(pool: Pool, directory: str) -> list[str]:
+    return await _run(pool, lambda: [path.name for path in _listing(pool.place(directory))])
+
+
+async def used_bytes(pool: Pool, directory: str) -> int:
+    def run() -> int:
+        return sum(path.lstat().st_blocks * 512 for path in pool.place(directory).rglob("*"))
+
+    return await _run(pool, run)
+
+
+async def read_overlays(pool: Pool, directory: str) -> dict[str, Overlay]:
+    """The readable qcow2 files in *directory*, by name."""
+
+    def run() -> dict[str, Overlay]:
+        paths = [path for path in _listing(pool.place(directory)) if path.suffix == ".qcow2"]
+        return {one.name: one for one in map(_read_overlay, paths) if one is not None}
+
+    return await _run(pool, run)
+
+
+async def read_overlay(pool: Pool, file: str) -> Overlay | None:
+    """None: it is missing, or no qcow2 file. A QEMU that has it open may hold writes that do not show."""
+    return await _run(pool, lambda: _read_overlay(pool.place(file)))
+
+
+async def exists(pool: Pool, file: str) -> bool:
+    return await _run(pool, lambda: os.path.lexists(pool.place(file)))
+
+
+async def relink(pool: Pool, directory: str) -> None:
+    """Have overlays name their backing files without the id of their VM, which changes."""
+    for overlay in (await read_overlays(pool, directory)).values():
+        if overlay.backing_overlay not in ("", overlay.backing):
+            await qemu_img.rebase(
+                pool.place(directory) / overlay.name,
+                overlay.backing_overlay,
+                format="qcow2",
+                checked=False,
+                what="restore a disk from the trash",
+            )
+
+
+def _with_backing(overlays: dict[str, Overlay], files: Iterable[str]) -> set[str]:
+    needed: set[str] = set()
+    for name in map(base_name, files):
+        while name in overlays and name not in needed:
+            needed.add(name)
+            name = overlays[name].backing_overlay
+    return needed
+
+
+def _read_overlay(path: Path) -> Overlay | None:
+    try:
+        file = path.open("rb")
+    except FileNotFoundError:
+        return None
+    with file:
+        header = file.read(_QCOW2_HEADER.size).ljust(_QCOW2_HEADER.size, b"\0")
+        magic, _, name_at, name_bytes, _, size, _, l1_entries, l1_at = _QCOW2_HEADER.unpack(header)
+        status = os.fstat(file.fileno())
+        if magic != b"QFI\xfb" or max(name_at, l1_at) > status.st_size:
+            return None
+        file.seek(name_at)
+        backing = file.read(min(name_bytes, _MAX_BACKING_NAME_BYTES)) if name_at else b""
+        # The first write, also of zeroes, allocates an L2 table, which the L1 table then points to.
+        file.seek(l1_at)
+        written = bool(file.read(min(l1_entries * 8, _MAX_L1_BYTES)).strip(b"\0"))
+    return Overlay(path.name, os.fsdecode(backing), size, written, status.st_mtime)
+
+
+def _listing(directory: Path) -> list[Path]:
+    try:
+        return sorted(directory.iterdir())
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+async def _run(pool: Pool, work: Callable[[], Result]) -> Result:
+    try:
+        return await trio.to_thread.run_sync(work)
+    except OSError as exc:
+        raise VmUnavailableError(
+            f"cannot use the trash of the pool {pool.name}",
+            why=f"{exc.filename or pool.path}: {exc.strerror}",
+            remedy="check the pool's file system, then try again",
+        ) from exc
