@@ -350,13 +350,13 @@ class Power:
 
     async def wait_automatic_start(self, id: str) -> None:
         """Return once the node is not starting the VM by itself: a task must not begin beside that."""
-        while started := self._automatic_starts.get(id):
-            await started.wait()
+        while id in self._automatic_starts:
+            await self._automatic_starts[id].wait()
 
     async def wait_launched(self, id: str) -> None:
         """Return once no QEMU of the VM is on its way into :attr:`guests`."""
-        while launched := self._launching.get(id):
-            await launched.wait()
+        while id in self._launching:
+            await self._launching[id].wait()
 
     # --- Ending ----------------------------------------------------------------------------------
 
@@ -386,9 +386,7 @@ class Power:
         """Asks the host too, so that no stop is reported while QEMU runs: a start that was cancelled may
         have left one that nobody attends."""
         while True:
-            if launched := self._launching.get(machine.id):
-                await launched.wait()
-                continue
+            await self.wait_launched(machine.id)
             if guest := self.guests.get(machine.id):
                 return guest
             process = await self._hypervisor.find_own(machine.id)

@@ -159,6 +159,22 @@ def test_a_command_has_its_own_output_and_status(
     assert "novacron vm exec web -- uname -a" in err
 
 
+def test_truncated_output_of_an_older_node_is_a_failure(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    answer = {"exit_code": 0, "stdout": "", "stderr": "", "truncated": True}
+    rest.by_path[f"{VMS}/web/exec"] = (200, answer)
+    assert run("vm", "exec", *at(node), "-n", "web", "dump")[0] == 125
+
+
+def test_a_refusal_without_a_remedy_does_not_point_to_the_log(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rest.by_path[f"{VMS}/web/start"] = (409, {"detail": "web is already running"})
+    status, _, err = run("vm", "start", *at(node), "web")
+    assert (status, err) == (1, "novacron: web is already running\n")
+
+
 def test_a_command_reads_what_is_piped_to_it(node: DataDirectory, rest: Answers) -> None:
     content = bytes(range(256))
     encoded = base64.b64encode(content).decode()

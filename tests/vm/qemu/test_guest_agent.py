@@ -12,7 +12,7 @@ import trio
 from outcome import Outcome, acapture
 from trio.testing import MockClock
 
-from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.errors import VmError, VmOutputError, VmUnresponsiveError
 from novacron.vm.qemu import guest_agent
 from novacron.vm.qemu.guest_agent import GuestAgent
 
@@ -185,3 +185,26 @@ async def test_the_reason_of_a_refusal_is_short_and_printable(tmp_path: Path) ->
     with pytest.raises(VmError) as raised:
         await _ask(tmp_path / "agent", NICS, line)
     assert raised.value.why == "no  way".ljust(guest_agent.MAX_ERROR_CHARACTERS, "!")
+
+
+async def test_addresses_that_would_mean_the_host_are_dropped(tmp_path: Path) -> None:
+    claimed = ["127.0.0.2", "0.0.0.0", "::", "::ffff:127.0.0.1", "FE80::1", "cafe", "192.0.2.7"]
+    nic = {"name": "eth0", "ip-addresses": [{"ip-address": one} for one in claimed]}
+    assert await _ask(tmp_path / "agent", NICS, _returns([nic])) == [("eth0", ("192.0.2.7",), 0, 0)]
+
+
+async def test_output_is_whole_or_the_command_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def result(length: int, **more: object) -> bytes:
+        return _returns(
+            {"exited": True, "out-data": base64.b64encode(bytes(length)).decode()} | more
+        )
+
+    ended = await _ask(tmp_path / "whole", "guest-exec-status", result(5_000_000))
+    assert len(ended.stdout) == 5_000_000
+    monkeypatch.setattr(guest_agent, "MAX_OUTPUT_BYTES", 9)
+    lost = b'{"error": {"desc": "Invalid parameter pid"}}'
+    for number, line in enumerate([result(9), result(1, **{"err-truncated": True}), lost]):
+        with pytest.raises(VmOutputError):
+            await _ask(tmp_path / str(number), "guest-exec-status", line)

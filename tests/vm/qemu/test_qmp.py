@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from novacron.vm.errors import VmUnresponsiveError
-from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.qemu.qmp import UNSOLICITED_PER_SECOND, Monitor
 
 
 def connected():
@@ -37,3 +37,23 @@ async def test_one_that_is_cut_off_in_the_middle_confuses_no_other():
         assert monitor.closed
         with pytest.raises(VmUnresponsiveError, match="closed its monitor"):
             await monitor.execute("query-status")
+
+
+@pytest.mark.parametrize("line", [b"7", b"[" * 90_000, b"\xff"], ids=["number", "deep", "binary"])
+async def test_a_message_that_is_no_object_ends_the_connection(line):
+    monitor, qemu = connected()
+    with qemu:
+        qemu.sendall(b'{"id": []}\n{"event": 7}\n' + line + b"\n")
+        await monitor.listen()
+        assert monitor.closed
+
+
+async def test_a_flood_of_events_is_read_at_a_bounded_rate(autojump_clock):
+    near, qemu = socket.socketpair()
+    times = []
+    stream = trio.SocketStream(trio.socket.from_stdlib_socket(near))
+    with qemu:
+        qemu.sendall(b'{"event":"STOP"}\n' * 3 * UNSOLICITED_PER_SECOND)
+    await Monitor(stream, lambda name, data: times.append(trio.current_time())).listen()
+    assert len(times) == 3 * UNSOLICITED_PER_SECOND
+    assert times.count(times[0]) <= UNSOLICITED_PER_SECOND
