@@ -8,22 +8,25 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.durable import make_directory
+from novacron.durable import make_directory, write_atomically
 from novacron.record import Record
 from novacron.unix_sockets import listener_pid
+from novacron.vm.devices import registry
+from novacron.vm.devices.device import LaunchContext
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.networks.bridges import Bridges
-from novacron.vm.qemu import allowances, command_line, error_log, processes
+from novacron.vm.qemu import allowances, command_line, error_log, freeze, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
-from novacron.vm.qemu.command_line import Surroundings
+from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.qemu.installation import Installed, Qemu, firmware
+from novacron.vm.qemu.installation import Installed, Qemu
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Vm
@@ -127,14 +130,14 @@ class Hypervisor:
           VmUnresponsiveError: it does not answer.
         """
         facts = await self.facts()
-        around = Surroundings(
-            qemu=facts.qemu.path,
-            version=facts.qemu.version,
-            accelerator=facts.accelerator.name,
-            files=self._files(machine, images),
-            incoming=incoming,
-            paused=paused,
+        version, accelerator = facts.qemu.version, facts.accelerator.name
+        context = LaunchContext(version, accelerator, self._pools, images)
+        argv = command_line.command_line(
+            machine,
+            Invocation(facts.qemu.path, version, accelerator, incoming, paused),
+            registry.device_options(machine, context),
         )
+        sandbox = registry.sandbox(machine, context)
         directory = self.directory(machine.id)
         await self._launcher.check_visible()
         if (running := await self.find_own(machine.id)) is not None:
@@ -144,29 +147,29 @@ class Hypervisor:
                 remedy=f"to start it anew, stop it first: novacron vm stop {machine.name}",
             )
         await trio.to_thread.run_sync(_prepare, directory)
-        await self.note(machine)
-        size = command_line.memory_bytes(machine, around.accelerator, around.version)
+        await self._save_hardware(machine.id, machine.hardware())
+        size = command_line.memory_bytes(machine, accelerator, version)
         bound = machine.on_node_loss == "restart"
         if bound:
             # One of an earlier release stops nothing.
             await self._launcher.ensure()
-        taps: list[int] = []
+        descriptors: list[int] = []
         try:
-            for nic in machine.nics:
-                if nic.bridge:
-                    # One by one, so that the earlier ones are closed when a later one fails.
-                    tap = await self._bridges.open_tap(nic.bridge)
-                    taps.append(tap)
+            for device in registry.devices_of(machine):
+                # One by one, so that the earlier ones are closed when a later one fails.
+                descriptor = await device.open_descriptor(self._bridges)
+                if descriptor is not None:
+                    descriptors.append(descriptor)
             child = await self._launcher.start(
                 Launch(
                     id=machine.id,
-                    argv=tuple(command_line.command_line(machine, around)),
+                    argv=tuple(argv),
                     directory=str(directory),
                     memory_bytes=size,
                     log=str(directory / error_log.NAME),
-                    read_write=(str(directory), *self._writable(machine)),
-                    read_only=self._readable(machine, images),
-                    descriptors=tuple(taps),
+                    read_write=(str(directory), *map(str, sandbox.read_write)),
+                    read_only=tuple(map(str, sandbox.read_only)),
+                    descriptors=tuple(descriptors),
                     memory_max=allowances.memory_limit_bytes(size, machine.cpus),
                     cpu_max=float(machine.cpus),
                     bound=bound,
@@ -174,15 +177,29 @@ class Hypervisor:
                 )
             )
         finally:
-            for tap in taps:
-                os.close(tap)
+            for descriptor in descriptors:
+                os.close(descriptor)
         return self._guest(machine, Process(child.id, child.pid, child.started))
 
-    async def note(self, machine: Vm) -> None:
-        """Keep beside its sockets what QEMU has: the description may be edited while it runs."""
-        path = self.directory(machine.id) / HARDWARE
-        text = machine.hardware().model_dump_json()
-        await trio.to_thread.run_sync(path.write_text, text)
+    async def _save_hardware(self, id: str, hardware: Hardware) -> None:
+        """Store what QEMU has beside its sockets: the spec may be edited while it runs."""
+        content = hardware.model_dump_json().encode()
+        await trio.to_thread.run_sync(write_atomically, self.directory(id) / HARDWARE, content)
+
+    async def record_drive(self, vm: Vm, id: str, disk: Disk | None) -> None:
+        """Store that the running QEMU has *disk* as its drive with this *id*; None: it has it no more."""
+        hardware = await self.hardware(vm)
+        disks = {one.id: one for one in hardware.disks}
+        if disk is None:
+            disks.pop(id, None)
+        else:
+            disks[id] = disk
+        changed = hardware.model_copy(update={"disks": tuple(disks.values())})
+        await self._save_hardware(vm.id, changed)
+
+    def blockdev(self, vm: Vm, disk: Disk) -> dict[str, Any] | None:
+        """The arguments of ``blockdev-add`` for a *disk* of *vm*."""
+        return registry.drive_of(disk).blockdev(vm, self._pools)
 
     async def hardware(self, machine: Vm) -> Hardware:
         """The hardware of the running *machine*, with its current disks."""
@@ -191,7 +208,8 @@ class Hypervisor:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
         except (OSError, ValueError):
             return machine.hardware()
-        disks = {disk.id: disk for disk in machine.disks}
+        # Snapshots and resizes change these without a restart.
+        disks = {disk.id: disk for disk in registry.writable_disks(machine)}
         return found.model_copy(
             update={"disks": tuple(disks.get(disk.id, disk) for disk in found.disks)}
         )
@@ -279,35 +297,15 @@ class Hypervisor:
     def path(self, disk: Disk) -> Path:
         return self._pools.get(disk.pool).path / disk.file
 
-    def _files(self, machine: Vm, images: Mapping[str, Image]) -> dict[str, str]:
-        files = {disk.id: str(self.path(disk)) for disk in machine.disks}
-        for word, id in (("kernel", machine.kernel), ("initrd", machine.initrd)):
-            if id is not None:
-                image = images[id]
-                files[word] = str(self._pools.get(image.pool).path / "images" / image.file)
-        if machine.firmware == "uefi":
-            files["firmware"] = firmware()[0]
-            files["variables"] = str(self.machine_directory(machine) / "uefi-variables.fd")
-        return files
-
     def machine_directory(self, machine: Vm) -> Path:
         return self._pools.get(machine.pool).path / "machines" / machine.id
-
-    def _readable(self, machine: Vm, images: Mapping[str, Image]) -> tuple[str, ...]:
-        """Where images lie that it may stand on; other machines' disks are none of its business."""
-        needed = {disk.pool for disk in machine.disks}
-        needed |= {images[id].pool for id in (machine.kernel, machine.initrd) if id is not None}
-        return tuple(sorted(str(self._pools.get(name).images) for name in needed))
-
-    def _writable(self, machine: Vm) -> set[str]:
-        found = {str(self.path(disk).parent) for disk in machine.disks if disk.kind == "disk"}
-        return found | {str(self.machine_directory(machine))}
 
 
 def _prepare(directory: Path) -> None:
     """An empty place for the sockets of a QEMU that is about to start. What its console and QEMU said
     before stays."""
     make_directory(directory, 0o770)
+    (directory / freeze.MARKER).unlink(missing_ok=True)
     for entry in directory.iterdir():
         if entry.is_socket():
             entry.unlink()

@@ -111,6 +111,10 @@ class Snapshot(Stored):
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
     """The machine's, then; None: as it is now."""
+    state_files: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
+    """The name of each state file, such as the UEFI variables, to its copy in the VM's pool."""
+    temporary: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
+    """Whether it exists only for an export, which deletes it. Overlays are not merged meanwhile."""
     displaced: Annotated[Displaced | None, Since(FIRST_SPEC_VERSION)] = None
     """An older node keeps an entry of the trash as an ordinary snapshot."""
 
@@ -155,6 +159,10 @@ class VmSpec(Hardware, PolicySettings):
     """Name of the image it was created from, for people."""
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
+    instance_id: Annotated[str | None, Since(2, "the cloud-init instance id of an imported VM")] = (
+        None
+    )
+    """What cloud-init knows the guest by; with another one it provisions it again. None: the VM's id."""
     related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
     """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
 

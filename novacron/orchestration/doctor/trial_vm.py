@@ -21,9 +21,10 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import LAUNCHER_UNIT, Finding, failed, from_error, ok
 from novacron.orchestration.doctor.launcher import NEEDS_LAUNCHER, is_reachable
 from novacron.units import MIB
+from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu.command_line import CONSOLE_LOG, FIRST_DISK_SLOT, MONITOR
+from novacron.vm.qemu.command_line import CONSOLE_LOG, MONITOR
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.qemu.processes import Process, is_running
 from novacron.vm.qemu.qmp import Monitor
@@ -162,7 +163,7 @@ class TrialVm:
             raw = path.with_suffix(".raw")
             await trio.to_thread.run_sync(_write_raw_disk, raw, boot_sector(challenge))
             await qemu_img.convert(raw, path, format="raw", what="cannot create a test disk")
-        return Disk(name="root", file=file, size_bytes=DISK_BYTES, slot=FIRST_DISK_SLOT)
+        return Disk(name="root", file=file, size_bytes=DISK_BYTES, slot=BOOT_DISK_SLOT)
 
     async def _console_shows(self, response: bytes, process: Process) -> bool:
         """Wait for *response* on the serial console; False once QEMU has ended without it."""

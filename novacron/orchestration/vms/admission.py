@@ -26,6 +26,7 @@ from novacron.orchestration.vms.survival import check_survives, obstacle
 from novacron.record import Record
 from novacron.text import readable
 from novacron.vm.cloud_init.seed import seed_files
+from novacron.vm.devices.registry import check_host, validate_devices
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -34,11 +35,9 @@ from novacron.vm.errors import (
     VmUnavailableError,
 )
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.networks.bridges import check_bridge
 from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
-from novacron.vm.qemu.installation import firmware
 from novacron.vm.qemu.machine_types import check_machine_type
 from novacron.vm.spec import Publish, Stored, Vm
 from novacron.vm.storage.pools import Pools
@@ -251,11 +250,9 @@ class Admission:
         vm = case.vm
         if not (case.joins or case.runs):
             return
-        for nic in vm.nics:
-            if nic.bridge is not None:
-                check_bridge(nic.bridge, self._settings.bridges)
-        if vm.firmware == "uefi":
-            firmware()
+        if case.joins:
+            validate_devices(vm)
+        check_host(vm, self._settings.bridges)
         if case.joins and any(disk.kind == "seed" for disk in vm.disks):
             seed_files(vm)
 

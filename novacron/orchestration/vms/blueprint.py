@@ -10,13 +10,13 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.text import readable
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
-from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.qemu.command_line import CPU_MODEL, FIRST_DISK_SLOT, LAST_DISK_SLOT, SEED_SLOT
+from novacron.vm.devices.cdrom import cdrom_disk
+from novacron.vm.devices.pci import BOOT_DISK_SLOT
+from novacron.vm.devices.seed import seed_disk
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Image, Nic, Vm, new_id
-
-CDROM_UNIT = 1
-"""The second channel of the IDE controller."""
 
 
 def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
@@ -40,18 +40,7 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
         )
     medium = inventory.image(wanted.iso, ("iso",)) if wanted.iso else None
     if medium is not None:
-        disks.append(
-            Disk(
-                name="cdrom",
-                pool=medium.pool,
-                file=f"images/{medium.file}",
-                format="raw",
-                size_bytes=medium.size_bytes,
-                kind="cdrom",
-                image=medium.id,
-                slot=CDROM_UNIT,
-            )
-        )
+        disks.append(cdrom_disk(medium))
     if not disks and kernel is None:
         raise VmInvalidError(
             f"cannot make {wanted.name}",
@@ -60,7 +49,7 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
             "kernel with --kernel",
         )
     if image is not None or kernel is not None or wanted.ssh_keys or wanted.user_data:
-        disks.append(_seed(wanted.pool, id))
+        disks.append(seed_disk(id, wanted.pool))
     settings = _given_settings(wanted, inventory)
     settings.setdefault("cpu_model", CPU_MODEL)
     settings.setdefault("display", "vnc" if medium else "none")
@@ -136,19 +125,6 @@ def new_mac() -> str:
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 
-def free_slot(machine: Vm) -> int:
-    """Raises VmConflictError: it has as many disks as fit."""
-    taken = {disk.slot for disk in machine.disks}
-    for slot in range(FIRST_DISK_SLOT, LAST_DISK_SLOT + 1):
-        if slot not in taken:
-            return slot
-    raise VmConflictError(
-        f"{machine.name} takes no more disks",
-        why=f"it has {LAST_DISK_SLOT - FIRST_DISK_SLOT + 1}",
-        remedy="enlarge one with `novacron vm disk resize`",
-    )
-
-
 def _root(wanted: CreateVm, id: str, image: Image | None) -> Disk:
     size = wanted.disk_bytes or (image.size_bytes if image else 0)
     if image is not None and size < image.size_bytes:
@@ -163,17 +139,5 @@ def _root(wanted: CreateVm, id: str, image: Image | None) -> Disk:
         file=f"machines/{id}/root.qcow2",
         size_bytes=size,
         image=image.id if image else None,
-        slot=FIRST_DISK_SLOT,
-    )
-
-
-def _seed(pool: str, id: str) -> Disk:
-    return Disk(
-        name="seed",
-        pool=pool,
-        file=f"machines/{id}/seed.iso",
-        format="raw",
-        size_bytes=0,
-        kind="seed",
-        slot=SEED_SLOT,
+        slot=BOOT_DISK_SLOT,
     )

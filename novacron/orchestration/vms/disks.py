@@ -8,16 +8,16 @@ from typing import Any
 from novacron.orchestration.references import find
 from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.vms.blueprint import free_slot
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.survival import check_survives
 from novacron.text import readable
+from novacron.vm.devices.pci import free_disk_slot
+from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import hot_plug
-from novacron.vm.qemu.command_line import FIRST_DISK_SLOT
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.layers import Layer
@@ -62,7 +62,7 @@ class Disks:
                 remedy="use letters, digits and -",
             )
         _check_name(machine, wanted.name)
-        free_slot(machine)
+        free_disk_slot(machine)
         pool = self._pools.get(wanted.pool or machine.pool)
         there = machine.model_copy(update={"pool": pool.name})
         check_survives(there, self._inventory.images, self._pools.all())
@@ -92,7 +92,7 @@ class Disks:
             # Snapshots may hold files of a disk that had the name before.
             file=await self._layers.free_file(machine, pool, arguments["name"]),
             size_bytes=arguments["size"],
-            slot=free_slot(machine),
+            slot=free_disk_slot(machine),
         )
         await running.undo_with("remove_disk", id=machine.id, disk=disk.model_dump(mode="json"))
         await volumes.create_empty(self._pools, pool, disk.file, disk.size_bytes)
@@ -100,13 +100,13 @@ class Disks:
         if guest is not None:
             path = self._hypervisor.path(disk)
             await self._hypervisor.admit(str(path))
-            await hot_plug.plug(guest, machine, disk, path)
-        await self._commit(running, changed, disk, plugged=guest is not None)
+            await hot_plug.plug(self._hypervisor, guest, machine, disk)
+        await self._commit(running, changed, disk)
 
     async def _take_back(self, id: str, disk: dict[str, Any]) -> None:
         gone = Disk.model_validate(disk)
         if (guest := await self._layers.guest(id)) is not None:
-            await hot_plug.unplug(guest, gone)
+            await hot_plug.unplug(self._hypervisor, guest, self._inventory.machine(id), gone)
         await self._layers.tidy(id, [Layer(gone.pool, gone.file)])
 
     # --- Changing --------------------------------------------------------------------------------
@@ -140,7 +140,7 @@ class Disks:
         larger = disk.model_copy(update={"size_bytes": size})
         disks = tuple(larger if one.id == disk.id else one for one in machine.disks)
         changed = machine.model_copy(update={"disks": disks})
-        await self._commit(running, changed, larger, plugged=guest is not None)
+        await self._commit(running, changed, larger)
 
     async def remove(self, wanted: RemoveDisk, caller: str) -> Task:
         """Take a disk out, and remove it with all that is on it but what snapshots need. A cdrom is ejected.
@@ -148,12 +148,10 @@ class Disks:
         Raises VmConflictError: the machine cannot be without it.
         """
         machine, disk = self._find(wanted)
-        if disk.kind == "seed" or (disk.slot == FIRST_DISK_SLOT and disk.kind == "disk"):
+        if blocker := drive_of(disk).removal_blocker():
             raise VmConflictError(
                 f"cannot remove the disk {disk.name} of {machine.name}",
-                why="its guest reads its name and keys there"
-                if disk.kind == "seed"
-                else "it starts from there",
+                why=blocker,
                 remedy=f"delete the machine if nobody needs it: novacron vm delete {machine.name}",
             )
         if disk.kind == "disk":
@@ -168,17 +166,13 @@ class Disks:
         guest = await self._layers.guest(machine.id)
         rest = tuple(one for one in machine.disks if one.id != disk.id)
         changed = machine.model_copy(update={"disks": rest})
-        if guest is not None and disk.kind == "disk":
+        if guest is not None:
             running.progress("waiting for the guest to let it go")
-            await hot_plug.unplug(guest, disk)
-        elif guest is not None:
-            await hot_plug.eject(guest, disk)
+            await hot_plug.unplug(self._hypervisor, guest, machine, disk)
         if disk.kind == "disk":
             # Its file goes once no record names it, whatever happens to this task.
             await self._layers.merge_later(machine, [Layer(disk.pool, disk.file)])
-        await self._commit(
-            running, changed, disk, plugged=guest is not None and disk.kind == "disk"
-        )
+        await self._commit(running, changed, disk)
 
     # --- What all of them do ---------------------------------------------------------------------
 
@@ -203,17 +197,7 @@ class Disks:
             resumes=True,
         )
 
-    async def _commit(
-        self, running: TaskContext, machine: Vm, disk: Disk, *, plugged: bool
-    ) -> None:
-        if plugged:
-            # What QEMU was started with otherwise stays: the record may have been edited since.
-            hardware = await self._hypervisor.hardware(machine)
-            disks = {one.id for one in hardware.disks} | {disk.id}
-            now = tuple(one for one in machine.disks if one.id in disks)
-            await self._hypervisor.note(
-                machine.with_hardware(hardware.model_copy(update={"disks": now}))
-            )
+    async def _commit(self, running: TaskContext, machine: Vm, disk: Disk) -> None:
         result = {"id": machine.id, "name": machine.name, "disk": disk.name}
         await running.commit(self._inventory.to_record(machine), result=result)
         self._inventory.cache(machine)

@@ -84,11 +84,15 @@ def check_user_data(data: bytes | str) -> str:
     return text
 
 
+def instance_id(vm: Vm) -> str:
+    return vm.instance_id or vm.id
+
+
 def seed_files(machine: Vm) -> dict[str, bytes]:
     """Name to content of what *machine* is to find. Pure."""
     # JSON is YAML too, but for letters beyond 16 bits, which are therefore written out.
     files = {
-        "meta-data": _json({"instance-id": machine.id, "local-hostname": machine.name}),
+        "meta-data": _json({"instance-id": instance_id(machine), "local-hostname": machine.name}),
         "user-data": _user_data(machine),
     }
     if len(machine.nics) > 1:

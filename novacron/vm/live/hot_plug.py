@@ -1,4 +1,4 @@
-"""Disks put into a running machine, made larger there, and taken out."""
+"""Changes to the drives of a running VM. Each also updates :meth:`Hypervisor.hardware`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from pathlib import Path
 
 import trio
 
+from novacron.vm.devices.cdrom import emptied
+from novacron.vm.devices.registry import cdroms, drive_of
 from novacron.vm.errors import VmConflictError
+from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live.live_layers import LOOK, SLOW, open_files
-from novacron.vm.qemu.command_line import block_device, device
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
@@ -18,26 +20,38 @@ RELEASE = 30.0
 """Seconds that a guest has to let a disk go. Linux takes one, and a guest that starts cannot hear."""
 
 
-async def plug(guest: Guest, machine: Vm, disk: Disk, path: Path) -> None:
-    """Let the guest of *machine* find *disk* at its slot. Harmless where it has it."""
-    if await _has(guest, disk):
-        return
-    await _forget(guest, disk)
-    await guest.execute("blockdev-add", block_device(machine, disk, str(path)), within=SLOW)
-    await guest.execute("device_add", device(disk))
-    await guest.learn_disks()
+async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
+    """Attach *disk* to the running *vm*. Harmless when it is attached.
 
-
-async def unplug(guest: Guest, disk: Disk) -> None:
-    """Take *disk* from the guest. Harmless where it has none.
-
-    Raises VmConflictError: the guest does not let it go.
+    Raises VmConflictError: QEMU still has another drive of that name.
     """
+    if any(one.name == disk.name for one in cdroms(await hypervisor.hardware(vm))):
+        raise VmConflictError(
+            f"{vm.name} has a CD-ROM drive named {disk.name} until it is restarted",
+            remedy="choose another name",
+        )
+    if not await _has(guest, disk):
+        await _forget(guest, disk)
+        await guest.execute("blockdev-add", hypervisor.blockdev(vm, disk), within=SLOW)
+        await guest.execute("device_add", drive_of(disk).frontend())
+        await guest.learn_disks()
+    await hypervisor.record_drive(vm, disk.id, disk)
+
+
+async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
+    """Detach *disk* from the running *vm*, or eject it if it is an ISO. Harmless when repeated.
+
+    Raises VmConflictError: the guest does not release it.
+    """
+    drives = cdroms(await hypervisor.hardware(vm))
+    if any(one.name == disk.name for one in drives):
+        await _eject(hypervisor, guest, vm, [one for one in drives if one.id == disk.id])
+        return
     with trio.move_on_after(RELEASE) as waiting:
         while await _has(guest, disk):
             # Refused while it is under way, and told again since a guest that starts has not heard it.
             with contextlib.suppress(QmpError):
-                await guest.execute("device_del", {"id": f"device-{disk.name}"})
+                await guest.execute("device_del", {"id": drive_of(disk).device_id})
             for _ in range(round(1 / LOOK)):
                 if not await _has(guest, disk):
                     break
@@ -50,13 +64,20 @@ async def unplug(guest: Guest, disk: Disk) -> None:
         )
     await _forget(guest, disk)
     await guest.learn_disks()
+    await hypervisor.record_drive(vm, disk.id, None)
 
 
-async def eject(guest: Guest, disk: Disk) -> None:
-    """Take the medium out of the drive, which stays until the machine is started anew."""
-    if await _has(guest, disk):
-        await guest.execute("eject", {"id": f"device-{disk.name}", "force": True})
-        await _forget(guest, disk)
+async def eject(hypervisor: Hypervisor, guest: Guest, vm: Vm) -> None:
+    """Eject every ISO that QEMU has open. The empty drives stay until the VM is restarted."""
+    await _eject(hypervisor, guest, vm, cdroms(await hypervisor.hardware(vm)))
+
+
+async def _eject(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list[Disk]) -> None:
+    for drive in drives:
+        # Forced: an installer locks the tray.
+        await guest.execute("eject", {"id": drive_of(drive).device_id, "force": True})
+        await _forget(guest, drive)
+        await hypervisor.record_drive(vm, drive.id, emptied(drive, vm.pool))
 
 
 async def grow(guest: Guest, path: Path, size: int) -> None:
@@ -67,12 +88,12 @@ async def grow(guest: Guest, path: Path, size: int) -> None:
 
 async def _has(guest: Guest, disk: Disk) -> bool:
     found = await guest.execute("qom-list", {"path": "/machine/peripheral"})
-    return any(entry["name"] == f"device-{disk.name}" for entry in found)
+    return any(entry["name"] == drive_of(disk).device_id for entry in found)
 
 
 async def _forget(guest: Guest, disk: Disk) -> None:
     """Have QEMU close the disk's file, which it was told to open."""
-    node = f"disk-{disk.name}"
+    node = drive_of(disk).node_name
     give_up = trio.current_time() + RELEASE
     while True:
         nodes = await guest.execute("query-named-block-nodes", {"flat": True})

@@ -44,6 +44,7 @@ async def save(
       VmCapacityError: the disk is full.
       VmError: QEMU cannot; says why.
     """
+    await guest.freezer.check_thawed()
     held = await hold(guest)
     with await trio.to_thread.run_sync(_create, path) as file:
         async with memory_file.copying(guest, NAME, memory_file.to_file, file) as copy:

@@ -8,7 +8,7 @@ import os
 import re
 import signal
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR
 from novacron.vm.qemu.forward import open_port
+from novacron.vm.qemu.freeze import Freezer
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.processes import Process, is_running, wait_ended
 from novacron.vm.qemu.qmp import Monitor, QmpError
@@ -88,6 +89,7 @@ class Guest:
         self.process = process
         self.directory = directory
         self.agent = GuestAgent(directory / AGENT, name)
+        self.freezer = Freezer(self.agent, directory, name)
         self.state = "starting"
         self.why = ""
         self.held = ""
@@ -130,6 +132,7 @@ class Guest:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_connected)
             nursery.start_soon(self._keep_clock)
+            nursery.start_soon(self.freezer.run)
             await wait_ended(self.process.pid, self.process.started)
             nursery.cancel_scope.cancel()
         if self._monitor is not None:
@@ -347,6 +350,18 @@ class Guest:
             )
         pid = self.process.pid if wait_while_busy else None
         return await self._monitor.execute(command, arguments, pid=pid, **options)
+
+    @contextlib.asynccontextmanager
+    async def frozen(self) -> AsyncIterator[bool]:
+        """Freeze the guest's file systems during the block if its agent can; yields whether they are."""
+        # QEMU knows whether the guest has opened the agent's port, so a missing agent costs no wait.
+        ports = await self.execute("query-chardev")
+        listening = any(port["label"] == AGENT and port["frontend-open"] for port in ports)
+        if listening and (await self.execute("query-status"))["running"]:
+            async with self.freezer.frozen() as frozen:
+                yield frozen
+        else:
+            yield False
 
     async def port(self, port: int) -> trio.SocketStream:
         """A connection to a TCP port of the guest. Raises VmUnresponsiveError."""

@@ -134,6 +134,12 @@ class GuestAgent:
         async with self._conversation(within) as conversation:
             return await conversation.ask(command, arguments)
 
+    @asynccontextmanager
+    async def reserved(self) -> AsyncIterator[GuestAgent]:
+        """Make all other callers wait during the block, and yield the agent to use in it."""
+        async with self._turn:
+            yield GuestAgent(self._path, self._name)
+
     async def shut_down(self) -> None:
         """Ask the guest to power off. The agent does not answer that when it works."""
         async with self._conversation(DEADLINE) as conversation:

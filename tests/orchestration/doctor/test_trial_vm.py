@@ -72,7 +72,7 @@ async def test_a_running_qemu_does_not_count_without_the_guests_response(
 
 
 async def test_a_qemu_that_refuses_is_quoted(data, launcher, monkeypatch):
-    monkeypatch.setattr(trial_vm, "FIRST_DISK_SLOT", 1)  # The chipset's.
+    monkeypatch.setattr(trial_vm, "BOOT_DISK_SLOT", 1)  # The chipset's.
     vm = trial(data)
     found = await vm.check()
     assert (found.status, found.code) == ("failed", "vm.qemu_ended")

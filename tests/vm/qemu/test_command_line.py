@@ -5,9 +5,10 @@ import subprocess
 
 import pytest
 
-from novacron.vm.qemu.command_line import Surroundings, command_line, memory_bytes
+from novacron.vm.qemu.command_line import memory_bytes
 from novacron.vm.qemu.installation import PROGRAM
 from novacron.vm.spec import Disk, Nic, Publish, Vm
+from tests.vm.devices.lines import line
 
 GIB = 1024**3
 
@@ -22,14 +23,6 @@ def machine(**more):
             "cpu_model": "Westmere",
             **more,
         }
-    )
-
-
-def line(machine, **more):
-    files = {disk.id: f"/pool/{disk.file}" for disk in machine.disks}
-    files |= {"kernel": "/pool/images/k.boot", "initrd": "/pool/images/i.boot"}
-    return command_line(
-        machine, Surroundings("qemu", (7, 2), more.pop("accelerator", "tcg"), files, **more)
     )
 
 
@@ -123,11 +116,8 @@ def test_qemu_6_2_gets_the_same_disks_without_json():
         Disk(name="root", file="a", size_bytes=GIB, slot=10),
         Disk(name="iso", file="b", size_bytes=GIB, slot=1, kind="cdrom"),
     )
-    files = {disk.id: disk.file for disk in disks}
     old, new = (
-        values(
-            command_line(machine(disks=disks), Surroundings("q", version, "kvm", files)), "device"
-        )
+        values(line(machine(disks=disks), version=version), "device")
         for version in ((6, 2), (7, 0))
     )
     assert not any(text.startswith("{") for text in old)

@@ -17,13 +17,14 @@ from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.access import Group, user_for
-from novacron.vm.qemu.command_line import Surroundings, command_line, memory_bytes
+from novacron.vm.qemu.command_line import memory_bytes
 from novacron.vm.qemu.installation import Installed
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
 from novacron.vm.qemu.processes import wait_ended
 from novacron.vm.qemu.qmp import Monitor
 from novacron.vm.spec import Disk, Nic, Publish, Vm
 from novacron.vm.storage.qemu_img import create
+from tests.vm.devices.lines import line
 from tests.vm.launching import nothing_left
 
 MIB = 1024**2
@@ -191,12 +192,11 @@ async def test_qemu_has_all_that_it_needs(open_data: DataDirectory, user: str) -
         nics=(Nic(mac="52:54:00:00:00:01", publish=(Publish(host_port=0, guest_port=22),)),),
         display="vnc",
     )
-    around = Surroundings(qemu.path, qemu.version, "tcg", {machine.disks[0].id: str(disk)})
     launcher = Launcher(VmSettings(user=user), open_data)
     child = await launcher.start(
         Launch(
             id=machine.id,
-            argv=tuple(command_line(machine, around)),
+            argv=tuple(line(machine, place, program=qemu.path, version=qemu.version)),
             directory=str(place),
             memory_bytes=memory_bytes(machine, "tcg", qemu.version),
             log=str(place / "qemu.log"),

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
 from novacron.units import MIB
-from novacron.vm.qemu.command_line import FIRST_DISK_SLOT
+from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm, new_id
 from novacron.vm.storage import trash
 from novacron.vm.storage.pools import Pools
@@ -44,7 +44,7 @@ async def salvage(
                 file=trash.with_vm(top.name, vm_id),
                 size_bytes=top.size_bytes,
                 image=image_ids.get(base.backing_image),
-                slot=FIRST_DISK_SLOT,
+                slot=BOOT_DISK_SLOT,
             )
             branches.append((top.modified_at, disk))
     by_age = [disk for _, disk in sorted(branches, key=lambda branch: branch[0])]
@@ -59,7 +59,7 @@ async def salvage(
             "firmware": firmware,
             "nics": (Nic(mac=_PLACEHOLDER_MAC),),
             "disks": tuple(
-                disk.model_copy(update={"slot": FIRST_DISK_SLOT + index})
+                disk.model_copy(update={"slot": BOOT_DISK_SLOT + index})
                 for index, disk in enumerate(in_boot_order)
             ),
         }

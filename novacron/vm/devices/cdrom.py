@@ -1,0 +1,51 @@
+"""An IDE CD-ROM drive that shows an ISO image.
+
+IDE cannot be unplugged. After an eject the drive stays, empty, in the running VM and in its memory
+snapshots.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from novacron.vm.devices import pci
+from novacron.vm.devices.drive import Drive
+from novacron.vm.spec import Disk, Image, Vm
+from novacron.vm.storage.images import image_file
+from novacron.vm.storage.pools import Pools
+
+IDE_CHANNELS = range(2)
+
+
+def cdrom_disk(iso: Image) -> Disk:
+    """A new drive that holds *iso*."""
+    drive = Disk(name="cdrom", kind="cdrom", file="", size_bytes=0, slot=IDE_CHANNELS[1])
+    return with_iso(drive, iso)
+
+
+def with_iso(drive: Disk, iso: Image) -> Disk:
+    medium = {"pool": iso.pool, "file": image_file(iso), "size_bytes": iso.size_bytes}
+    return drive.model_copy(update=medium | {"format": "raw", "image": iso.id})
+
+
+def emptied(drive: Disk, vm_pool: str) -> Disk:
+    """*drive* without its ISO, and so without a tie to the ISO's pool."""
+    return drive.model_copy(update={"pool": vm_pool, "file": "", "size_bytes": 0, "image": None})
+
+
+class Cdrom(Drive):
+    def validate(self) -> None:
+        super().validate()
+        pci.check_slot(f"the CD-ROM drive {self.disk.name}", self.disk.slot, IDE_CHANNELS)
+
+    def frontend(self) -> dict[str, Any]:
+        medium = {"drive": self.node_name} if self.disk.file else {}
+        bus = f"ide.{self.disk.slot}"
+        return {"driver": "ide-cd", "id": self.device_id, "bus": bus, **medium, "bootindex": 2}
+
+    def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
+        return super().blockdev(vm, pools) if self.disk.file else None
+
+    def required_images(self) -> Collection[str]:
+        return [self.disk.image] if self.disk.image else []

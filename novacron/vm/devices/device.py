@@ -1,0 +1,108 @@
+"""The interface of a device: all that starting, copying and migrating a VM need to know about it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from novacron.record import Record
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.networks.bridges import Bridges
+from novacron.vm.qemu.command_line import Option
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.pools import Pools
+
+
+class LaunchContext(Record):
+    """The host on which a VM is about to start."""
+
+    qemu_version: tuple[int, int]
+    accelerator: str
+    """kvm or tcg."""
+    pools: Pools
+    images: Mapping[str, Image]
+    """By id; at least those that the VM requires."""
+
+
+class StateFile(Record):
+    """A small file in which QEMU keeps a device's state. Every copy of the VM includes it."""
+
+    name: str
+    """Unique in the VM, and the same on every host; its name in an archive."""
+    node: str
+    """QEMU's block node, through which a live migration mirrors it."""
+    pool: str
+    file: str
+    """Relative to the pool."""
+
+
+class Sandbox(Record):
+    """The directories that QEMU may use for a device."""
+
+    read_only: tuple[Path, ...] = ()
+    read_write: tuple[Path, ...] = ()
+
+
+class Device:
+    """One device of a VM. The defaults describe a device that needs nothing from its host."""
+
+    def validate(self) -> None:
+        """Raises VmInvalidError: no host could run this device. Pure."""
+
+    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+        """Raises VmError: this host lacks something that the device needs."""
+
+    def pci_slots(self) -> Sequence[int]:
+        """The slots that it occupies on the root bus."""
+        return ()
+
+    def machine_properties(self) -> Sequence[str]:
+        """Additions to QEMU's ``-machine`` option."""
+        return ()
+
+    def options(
+        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
+    ) -> Sequence[Option]:
+        """Its part of the command line. It draws one number from *descriptors* if
+        :meth:`open_descriptor` opens one.
+
+        Saved memory and live migration need the same guest-visible devices, so what a released
+        version produced for a spec must not change.
+        """
+        raise NotImplementedError
+
+    async def open_descriptor(self, bridges: Bridges) -> int | None:
+        """Open what the confined QEMU cannot open itself. The caller closes it."""
+        return None
+
+    def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        return Sandbox()
+
+    def required_images(self) -> Collection[str]:
+        """Ids of the images that QEMU opens as they are, and that must travel with the VM."""
+        return ()
+
+    def state_files(self, vm: Vm) -> Sequence[StateFile]:
+        return ()
+
+    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+        """Create or replace the files that follow from the spec alone, except in *skip_pools*."""
+
+
+def check_form(what: str, value: str, pattern: str) -> None:
+    """Raises VmInvalidError unless *value* matches. A comma in a value would add an option to QEMU's."""
+    if not re.fullmatch(pattern, value):
+        raise VmInvalidError(f"{value[:60]!r} is not a valid {what}", remedy=f"correct the {what}")
+
+
+def with_failover_options(vm: Vm, node: dict[str, Any]) -> dict[str, Any]:
+    """The writable block *node* as a VM needs it that another host may start at any time."""
+    if vm.on_node_loss == "restart":
+        # A fenced host would still write out its page cache.
+        node["cache"] = {"direct": True}
+    if vm.taken is not None:
+        # The previous QEMU has stopped, but keeps its locks while its host is unavailable.
+        node["file"]["locking"] = "off"
+    return node

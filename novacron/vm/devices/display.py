@@ -1,0 +1,25 @@
+"""A graphics card served over VNC, and a tablet, which keeps the guest's pointer under the viewer's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from novacron.vm.devices.device import Device, LaunchContext
+from novacron.vm.devices.pci import DISPLAY_SLOT, USB_SLOT, address
+from novacron.vm.qemu.command_line import SCREEN, Option
+from novacron.vm.spec import Vm
+
+
+class VncDisplay(Device):
+    def pci_slots(self) -> Sequence[int]:
+        return DISPLAY_SLOT, USB_SLOT
+
+    def options(
+        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
+    ) -> Sequence[Option]:
+        return [
+            ("device", f"VGA,{address(DISPLAY_SLOT)}"),
+            ("vnc", f"unix:{SCREEN}"),
+            ("device", f"usb-ehci,id=usb0,{address(USB_SLOT)}"),
+            ("device", "usb-tablet,bus=usb0.0"),
+        ]

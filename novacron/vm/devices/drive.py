@@ -1,0 +1,74 @@
+"""What the entries of a VM's ``disks`` have in common: a block node, and a frontend that the guest sees."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, ClassVar
+
+from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_form
+from novacron.vm.qemu.command_line import Option, as_json, as_key_values
+from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.pools import Pools
+
+SERIAL_CHARACTERS = 20
+"""The length of a virtio disk's serial number."""
+
+
+class Drive(Device):
+    writable: ClassVar[bool] = False
+    """Whether the guest writes to it, so that snapshots and copies must hold its content."""
+
+    def __init__(self, disk: Disk) -> None:
+        self.disk = disk
+        self.node_name = f"disk-{disk.name}"
+        self.device_id = f"device-{disk.name}"
+
+    def validate(self) -> None:
+        check_form("disk name", self.disk.name, r"[A-Za-z0-9][A-Za-z0-9-]{0,30}")
+
+    def removal_blocker(self) -> str:
+        """Why the VM cannot do without it; empty if it can."""
+        return ""
+
+    def frontend(self) -> dict[str, Any]:
+        """The arguments of ``-device`` and ``device_add``."""
+        raise NotImplementedError
+
+    def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
+        """The arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
+        path = pools.get(self.disk.pool).place(self.disk.file)
+        return {
+            "driver": self.disk.format,
+            "node-name": self.node_name,
+            "read-only": not self.writable,
+            "file": {"driver": "file", "filename": str(path), "discard": "unmap"},
+        }
+
+    def options(
+        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
+    ) -> Sequence[Option]:
+        # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
+        encode = as_json if context.qemu_version >= (7, 0) else as_key_values
+        frontend = ("device", encode(self.frontend()))
+        node = self.blockdev(vm, context.pools)
+        return [frontend] if node is None else [("blockdev", as_json(node)), frontend]
+
+    def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        return Sandbox(read_only=(context.pools.get(self.disk.pool).images,))
+
+
+class VirtioDrive(Drive):
+    """A drive in a PCI slot of its own. The guest sees its name as the serial number."""
+
+    def pci_slots(self) -> Sequence[int]:
+        return [self.disk.slot]
+
+    def frontend(self) -> dict[str, Any]:
+        return {
+            "driver": "virtio-blk-pci",
+            "id": self.device_id,
+            "bus": "pci.0",
+            "addr": f"{self.disk.slot:#x}",
+            "drive": self.node_name,
+            "serial": self.disk.name[:SERIAL_CHARACTERS],
+        }

@@ -1,0 +1,57 @@
+"""UEFI: the host's firmware code, and the VM's own variables. QEMU's BIOS needs no device."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any
+
+import trio
+
+from novacron.vm.devices.device import Device, LaunchContext, StateFile, with_failover_options
+from novacron.vm.qemu.command_line import Option, as_json
+from novacron.vm.qemu.installation import firmware
+from novacron.vm.spec import Vm
+from novacron.vm.storage import volumes
+from novacron.vm.storage.pools import Pools
+
+CODE_NODE, VARIABLES_NODE = "firmware", "variables"
+VARIABLES_NAME = "uefi-variables.fd"
+
+
+class Uefi(Device):
+    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+        firmware()
+
+    def machine_properties(self) -> Sequence[str]:
+        return f"pflash0={CODE_NODE}", f"pflash1={VARIABLES_NODE}"
+
+    def options(
+        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
+    ) -> Sequence[Option]:
+        path = context.pools.get(vm.pool).place(_variables(vm).file)
+        code = _flash(CODE_NODE, firmware()[0], read_only=True)
+        variables = with_failover_options(vm, _flash(VARIABLES_NODE, str(path), read_only=False))
+        return [("blockdev", as_json(code)), ("blockdev", as_json(variables))]
+
+    def state_files(self, vm: Vm) -> Sequence[StateFile]:
+        return [_variables(vm)]
+
+    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+        if vm.pool not in skip_pools:
+            template = await trio.Path(firmware()[1]).read_bytes()
+            async with volumes.making(pools.get(vm.pool), _variables(vm).file, replace=True) as new:
+                await trio.Path(new).write_bytes(template)
+
+
+def _variables(vm: Vm) -> StateFile:
+    file = f"{volumes.directory_of(vm.id)}/{VARIABLES_NAME}"
+    return StateFile(VARIABLES_NAME, VARIABLES_NODE, vm.pool, file)
+
+
+def _flash(node: str, path: str, *, read_only: bool) -> dict[str, Any]:
+    return {
+        "driver": "raw",
+        "node-name": node,
+        "read-only": read_only,
+        "file": {"driver": "file", "filename": path},
+    }

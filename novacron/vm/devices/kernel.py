@@ -1,0 +1,37 @@
+"""Direct kernel boot: QEMU loads a kernel and an initrd from the host's images."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from novacron.vm.devices.device import Device, LaunchContext, Sandbox
+from novacron.vm.qemu.command_line import Option
+from novacron.vm.spec import Vm
+from novacron.vm.storage.images import image_file
+
+
+class DirectKernel(Device):
+    def __init__(self, kernel: str, initrd: str | None, append: str) -> None:
+        self._images = {"kernel": kernel} | ({"initrd": initrd} if initrd else {})
+        self._append = append
+
+    def options(
+        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
+    ) -> Sequence[Option]:
+        options: list[Option] = []
+        for option, id in self._images.items():
+            image = context.images[id]
+            options.append((option, str(context.pools.get(image.pool).place(image_file(image)))))
+        append = self._append
+        if context.accelerator == "tcg":
+            # On a busy host the interrupts of an emulated timer come late, and Linux, which counts
+            # them at its start, panics. Under KVM it leaves the check out by itself.
+            append = f"{append} no_timer_check".strip()
+        return [*options, ("append", append)] if append else options
+
+    def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        pools = (context.pools.get(context.images[id].pool) for id in self._images.values())
+        return Sandbox(read_only=tuple(pool.images for pool in pools))
+
+    def required_images(self) -> Collection[str]:
+        return self._images.values()

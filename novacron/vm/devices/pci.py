@@ -1,0 +1,56 @@
+"""The addresses on a VM's PCI bus.
+
+A guest names its devices by their slots, and saved memory loads only with the same ones. So a disk or
+NIC stores the slot that it was given, and the fixed slots never change.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Hardware
+
+DISPLAY_SLOT = 2
+NIC_SLOTS = range(3, 7)
+SERIAL_SLOT, BALLOON_SLOT, RANDOM_SLOT = 7, 8, 9
+DISK_SLOTS = range(10, 28)
+BOOT_DISK_SLOT = DISK_SLOTS[0]
+SEED_SLOT = 28
+USB_SLOT = 29
+
+
+def address(slot: int) -> str:
+    """The properties of ``-device`` that put it in *slot*."""
+    return f"bus=pci.0,addr={slot:#x}"
+
+
+def free_disk_slot(hardware: Hardware) -> int:
+    """The lowest slot for another disk. Raises VmConflictError: there is none."""
+    taken = {disk.slot for disk in hardware.disks}
+    for slot in DISK_SLOTS:
+        if slot not in taken:
+            return slot
+    raise VmConflictError(
+        "cannot add another disk",
+        why=f"a VM has PCI slots for {len(DISK_SLOTS)} disks",
+        remedy="enlarge one with `novacron vm disk resize`",
+    )
+
+
+def check_slot(device: str, slot: int, allowed: range) -> None:
+    """Raises VmInvalidError: *slot* belongs to another type of device."""
+    if slot not in allowed:
+        raise VmInvalidError(
+            f"{device} cannot have slot {slot}", remedy=f"use {allowed[0]} to {allowed[-1]}"
+        )
+
+
+def check_distinct(slots: Iterable[int]) -> None:
+    """Raises VmInvalidError: two devices have one address."""
+    for slot, count in Counter(slots).items():
+        if count > 1:
+            raise VmInvalidError(
+                f"{count} devices have PCI slot {slot}", remedy="give each a slot of its own"
+            )

@@ -1,0 +1,106 @@
+"""Which devices a spec describes, and what all of them need together."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+
+from novacron.vm.devices import pci
+from novacron.vm.devices.cdrom import Cdrom
+from novacron.vm.devices.device import Device, LaunchContext, Sandbox, StateFile, check_form
+from novacron.vm.devices.disk import VirtioDisk
+from novacron.vm.devices.display import VncDisplay
+from novacron.vm.devices.drive import Drive
+from novacron.vm.devices.firmware import Uefi
+from novacron.vm.devices.kernel import DirectKernel
+from novacron.vm.devices.nic import VirtioNic
+from novacron.vm.devices.onboard import Onboard
+from novacron.vm.devices.seed import CloudInitSeed
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.qemu.command_line import FIRST_DEVICE_DESCRIPTOR, DeviceOptions
+from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.storage.pools import Pools
+
+_DRIVES: Mapping[str, type[Drive]] = {"disk": VirtioDisk, "cdrom": Cdrom, "seed": CloudInitSeed}
+
+
+def devices_of(hardware: Hardware) -> Iterator[Device]:
+    """In the order of QEMU's command line, on which saved memory depends: a new type goes last."""
+    yield Onboard()
+    if hardware.firmware == "uefi":
+        yield Uefi()
+    if hardware.display == "vnc":
+        yield VncDisplay()
+    yield from map(drive_of, hardware.disks)
+    yield from itertools.starmap(VirtioNic, enumerate(hardware.nics))
+    if hardware.kernel is not None:
+        yield DirectKernel(hardware.kernel, hardware.initrd, hardware.append)
+
+
+def drive_of(disk: Disk) -> Drive:
+    return _DRIVES[disk.kind](disk)
+
+
+def writable_disks(hardware: Hardware) -> list[Disk]:
+    """The disks that hold the guest's data, as opposed to ISOs and the cloud-init seed."""
+    return [disk for disk in hardware.disks if drive_of(disk).writable]
+
+
+def cdroms(hardware: Hardware) -> list[Disk]:
+    return [disk for disk in hardware.disks if isinstance(drive_of(disk), Cdrom)]
+
+
+def required_images(hardware: Hardware) -> set[str]:
+    """Ids of the ISOs, kernel and initrd. A disk's base image is not among them: a disk can be copied
+    without it."""
+    return {id for device in devices_of(hardware) for id in device.required_images()}
+
+
+def state_files(vm: Vm) -> list[StateFile]:
+    return [file for device in devices_of(vm) for file in device.state_files(vm)]
+
+
+def validate_devices(hardware: Hardware) -> None:
+    """Raises VmInvalidError: no host could run *hardware*. Pure."""
+    check_form("machine type", hardware.machine_type, r"[A-Za-z0-9.-]*")
+    check_form("CPU model", hardware.cpu_model, r"[A-Za-z0-9.,+=_-]*")
+    devices = list(devices_of(hardware))
+    for device in devices:
+        device.validate()
+    pci.check_distinct(slot for device in devices for slot in device.pci_slots())
+    for name, count in Counter(disk.name for disk in hardware.disks).items():
+        if count > 1:
+            raise VmInvalidError(f"{count} disks are named {name}", remedy="rename one")
+
+
+def check_host(vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+    """Raises VmError: this host lacks something that a device of *vm* needs."""
+    for device in devices_of(vm):
+        device.check_host(vm, allowed_bridges)
+
+
+async def create_files(pools: Pools, vm: Vm, skip_pools: Collection[str] = ()) -> None:
+    """Create or replace the cloud-init seed and blank state files, except in *skip_pools*."""
+    for device in devices_of(vm):
+        await device.create_files(vm, pools, skip_pools)
+
+
+def device_options(vm: Vm, context: LaunchContext) -> DeviceOptions:
+    devices = list(devices_of(vm))
+    descriptors = itertools.count(FIRST_DEVICE_DESCRIPTOR)
+    return DeviceOptions(
+        [one for device in devices for one in device.machine_properties()],
+        [one for device in devices for one in device.options(vm, context, descriptors)],
+    )
+
+
+def sandbox(vm: Vm, context: LaunchContext) -> Sandbox:
+    """The directories that the QEMU of *vm* may use. Other VMs' disks are not among them."""
+    parts = [device.sandbox(vm, context) for device in devices_of(vm)]
+    # The VM's own directory holds its seed and state files, and disks that are added while it runs.
+    home = context.pools.get(vm.pool).machines / vm.id
+    return Sandbox(
+        read_only=tuple(sorted({path for part in parts for path in part.read_only})),
+        read_write=tuple(sorted({home, *(path for part in parts for path in part.read_write)})),
+    )

@@ -1,0 +1,38 @@
+"""The read-only disk on which cloud-init finds the VM's name, SSH keys and user data."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from novacron.vm.cloud_init.seed import write_seed
+from novacron.vm.devices import pci
+from novacron.vm.devices.drive import VirtioDrive
+from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import directory_of
+
+
+def seed_disk(vm_id: str, pool: str) -> Disk:
+    return Disk(
+        name="seed",
+        pool=pool,
+        file=f"{directory_of(vm_id)}/seed.iso",
+        format="raw",
+        size_bytes=0,
+        kind="seed",
+        slot=pci.SEED_SLOT,
+    )
+
+
+class CloudInitSeed(VirtioDrive):
+    def validate(self) -> None:
+        super().validate()
+        allowed = range(pci.SEED_SLOT, pci.SEED_SLOT + 1)
+        pci.check_slot("the cloud-init seed", self.disk.slot, allowed)
+
+    def removal_blocker(self) -> str:
+        return "cloud-init reads the guest's host name and SSH keys from it"
+
+    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+        if self.disk.pool not in skip_pools:
+            await write_seed(pools.get(self.disk.pool), vm)

@@ -1,0 +1,106 @@
+"""Copies of a VM's state files, such as its UEFI variables.
+
+*copies* maps the name of a state file to a file in the VM's pool, as ``Snapshot.state_files`` does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+import trio
+
+from novacron.durable import fsync_directory
+from novacron.vm.devices.device import StateFile
+from novacron.vm.devices.registry import state_files
+from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
+from novacron.vm.spec import Vm
+from novacron.vm.storage import volumes
+from novacron.vm.storage.pools import Pools
+
+MAX_READS = 10
+
+
+def snapshot_copies(vm: Vm, snapshot_id: str) -> dict[str, str]:
+    """Where the snapshot with this id keeps its copies. Pure."""
+    directory = volumes.directory_of(vm.id)
+    return {file.name: f"{directory}/{snapshot_id}.{file.name}" for file in state_files(vm)}
+
+
+def as_saved(vm: Vm, copies: Mapping[str, str]) -> list[StateFile]:
+    """The state files of *vm* as *copies* holds them. Old snapshots have no copies: the current files
+    stand in for them."""
+    return [file._replace(file=copies.get(file.name, file.file)) for file in state_files(vm)]
+
+
+async def save(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
+    """Copy the state files of *vm*, which may be running."""
+    for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
+        if copy != current:
+            await write(pools, copy, await read(pools, current))
+
+
+async def restore(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
+    """Replace the state files of the stopped *vm*, each atomically. The copies stay."""
+    for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
+        if copy != current:
+            await write(pools, current, await read(pools, copy))
+
+
+async def move_back(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
+    """Like :func:`restore`, but by renaming the copies: it needs no space, and can be repeated."""
+    pool = pools.get(vm.pool)
+    for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
+        await trio.to_thread.run_sync(_rename, pool.place(copy.file), pool.place(current.file))
+
+
+async def remove(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
+    for file in copies.values():
+        await volumes.remove(pools.get(vm.pool), file)
+
+
+async def read(pools: Pools, file: StateFile) -> bytes:
+    """Raises VmNotFoundError, VmError."""
+    path = pools.get(file.pool).place(file.file)
+    try:
+        return await trio.to_thread.run_sync(_read_stable, path)
+    except OSError as exc:
+        error = VmNotFoundError if exc.errno == errno.ENOENT else VmError
+        raise error(
+            f"cannot read {file.name}",
+            why=f"{path}: {exc.strerror}",
+            remedy="run `novacron pool check`",
+        ) from exc
+
+
+async def write(pools: Pools, file: StateFile, content: bytes) -> None:
+    """Create or replace *file* atomically. Raises VmCapacityError, VmError."""
+    try:
+        async with volumes.making(pools.get(file.pool), file.file, replace=True) as path:
+            await trio.Path(path).write_bytes(content)
+    except OSError as exc:
+        full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
+        raise (VmCapacityError if full else VmError)(
+            f"cannot write {file.name} in the pool {file.pool}",
+            why=exc.strerror or str(exc),
+            remedy="free space in the pool" if full else "check the pool's file system",
+        ) from exc
+
+
+def _read_stable(path: Path) -> bytes:
+    """Read until two reads agree: a running QEMU may be writing."""
+    content = path.read_bytes()
+    for _ in range(MAX_READS):
+        previous, content = content, path.read_bytes()
+        if content == previous:
+            return content
+    raise OSError(errno.EBUSY, "the guest keeps changing it")
+
+
+def _rename(source: Path, target: Path) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        os.replace(source, target)
+        fsync_directory(target.parent)

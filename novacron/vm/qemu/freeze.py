@@ -1,0 +1,115 @@
+"""Freezing a guest's file systems through its agent, so that a copy of its disks is consistent.
+
+A guest that stays frozen hangs at its next write. So a marker in the VM's run directory precedes every
+freeze, and only a confirmed thaw removes it: whichever run of the node finds the marker thaws the guest.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import trio
+
+from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.qemu.guest_agent import GuestAgent
+
+log = logging.getLogger("novacron.vm")
+
+MARKER = "frozen"
+STATUS_TIMEOUT_SECONDS = 10.0
+FREEZE_TIMEOUT_SECONDS = 60.0
+"""The guest first writes out its page cache."""
+THAW_TIMEOUT_SECONDS = 10.0
+RETRY_INTERVAL_SECONDS = 1.0
+
+
+class Freezer:
+    """Freezes and thaws one guest. :meth:`run` must be running for as long as its QEMU is."""
+
+    def __init__(self, agent: GuestAgent, directory: Path, name: str) -> None:
+        self._agent = agent
+        self._marker = trio.Path(directory / MARKER)
+        self._name = name
+        self._lock = trio.Lock()
+        self._thaw_failed = trio.Event()
+
+    @contextlib.asynccontextmanager
+    async def frozen(self) -> AsyncIterator[bool]:
+        """Freeze for the duration of the block, and yield whether that worked. An agent that refuses or
+        is slow is no error: the copy is then crash-consistent."""
+        # A frozen agent refuses most commands, so other callers, such as `vm exec`, wait meanwhile.
+        async with self._lock, self._agent.reserved() as agent:
+            try:
+                yield await self._freeze(agent)
+            finally:
+                with trio.CancelScope(shield=True):
+                    if not await self._thaw(agent):
+                        log.warning(
+                            "the guest agent has not confirmed the thaw; retrying until it does",
+                            extra={"vm": self._name},
+                        )
+                        self._thaw_failed.set()
+
+    async def run(self) -> None:
+        """Thaw a guest that an earlier run of the node, or a failed thaw, left frozen."""
+        while True:
+            if not await self._marker.exists():
+                await self._thaw_failed.wait()
+                self._thaw_failed = trio.Event()
+            async with self._lock:
+                thawed = await self._thaw(self._agent)
+            if not thawed:
+                await trio.sleep(RETRY_INTERVAL_SECONDS)
+
+    async def check_thawed(self) -> None:
+        """Call before the guest's memory is saved or migrated: nothing would thaw the copy.
+
+        Raises VmConflictError: its file systems may be frozen.
+        """
+        if await self._marker.exists():
+            raise VmConflictError(
+                f"the file systems of {self._name} may still be frozen",
+                why="its guest agent has not confirmed the thaw after a snapshot, clone or export",
+                remedy="resume the VM if it is paused, and try again; otherwise restart it",
+            )
+
+    async def _freeze(self, agent: GuestAgent) -> bool:
+        try:
+            if await agent.call("guest-fsfreeze-status", STATUS_TIMEOUT_SECONDS) == "frozen":
+                # Without a marker somebody else froze it, and decides when it thaws.
+                return True
+            await self._marker.touch()
+            await agent.call("guest-fsfreeze-freeze", FREEZE_TIMEOUT_SECONDS)
+        except (VmError, OSError) as exc:
+            log.warning(
+                "cannot freeze the guest's file systems; the copy is crash-consistent: %s",
+                exc,
+                extra={"vm": self._name},
+            )
+            return False
+        return True
+
+    async def _thaw(self, agent: GuestAgent) -> bool:
+        """Whether the guest is known to be thawed. The agent works in order, so its answer also covers a
+        freeze that timed out."""
+        try:
+            if await self._marker.exists():
+                await _send_thaw(agent)
+                await self._marker.unlink(missing_ok=True)
+        except (VmError, OSError):
+            return False
+        return True
+
+
+async def _send_thaw(agent: GuestAgent) -> None:
+    try:
+        await agent.call("guest-fsfreeze-thaw", THAW_TIMEOUT_SECONDS)
+    except VmUnresponsiveError:
+        raise
+    except VmError:
+        # An agent that is configured to refuse both commands has frozen nothing.
+        if await agent.call("guest-fsfreeze-status", THAW_TIMEOUT_SECONDS) != "thawed":
+            raise
