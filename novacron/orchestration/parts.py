@@ -147,6 +147,7 @@ class Parts:
             self.provisioner,
             self.admission,
             peers,
+            self.pool_sharing,
             node_name,
         )
         self.arrivals = MigrationDestination(
@@ -159,6 +160,7 @@ class Parts:
             self.images,
             self.provisioner,
             peers,
+            self.records,
         )
         serve_spec_version(peers)
         self.indexer = ImageIndexer(self.inventory, self.pools, peers)

@@ -118,6 +118,10 @@ class Snapshot(Stored):
     displaced: Annotated[Displaced | None, Since(FIRST_SPEC_VERSION)] = None
     """An older node keeps an entry of the trash as an ordinary snapshot."""
 
+    def saved_files(self) -> list[str]:
+        """Its files in the VM's pool besides the overlays."""
+        return [self.memory] if self.memory else []
+
 
 class Move(Stored):
     """A machine on its way between two nodes, as each of them has it on record."""

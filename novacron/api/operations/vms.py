@@ -103,7 +103,7 @@ class Vms(Group):
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Whether a machine could move to another node, how much would be sent, and how long that would
         take. Moves nothing."""
-        return await self._orchestration.migration.foresee(request)
+        return await self._orchestration.migration.dry_run(request)
 
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
     async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:

@@ -18,6 +18,7 @@ from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.tasks.queue import Task
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import check_here
 from novacron.orchestration.vms.survival import unfenced
 
 if TYPE_CHECKING:
@@ -96,6 +97,9 @@ class FailoverService:
         """A task that changes a machine has exclusive use of it: another node would start it from half
         of the change."""
         for id in task.holds:
+            if (vm := self._inventory.machines.get(id)) and task.kind != "vm.settle":
+                # It was queued behind a migration, and the destination may have the VM.
+                check_here(vm)
             await self._replication.give_way(id)
             if id in self._hosted.marked():
                 with trio.move_on_after(QUORUM_WAIT_SECONDS):

@@ -1,4 +1,4 @@
-"""A machine of another node as it would be on this one. Pure."""
+"""An offered VM with the pools and images of this node. Pure."""
 
 from __future__ import annotations
 
@@ -6,30 +6,37 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from novacron.orchestration.migration.offer import KeptFile, Offer
+from novacron.orchestration.migration.offer import Offer
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.pools import LOCAL, Pool
+from novacron.vm.storage.transfer import SnapshotFile
 
 
 class Adaptation:
     """Which pool and which image here takes the place of each there.
 
     Attributes:
-      stays: pools that both nodes mount: what lies there stays there.
+      stays: The source's pools that this node mounts too, each with its name here. Nothing in them is copied.
     """
 
     def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:
         self._offer = offer
         self._pools = {pool.name for pool in pools}
-        self.stays = {pool.name for pool in pools if pool.shared and pool.name in offer.shared}
+        self.declared = {pool.name for pool in pools if pool.shared and pool.name in offer.shared}
+        """The pools that both configurations call shared."""
+        proven = offer.same_storage
+        self.stays = {name: name for name in self.declared} if proven is None else proven
         known = {(image.kind, image.sha256): image for image in images}
         self._here = {image.id: known.get((image.kind, image.sha256)) for image in offer.images}
 
     def pool(self, name: str) -> str:
-        """Where here lies what lies in the pool *name* there."""
-        return name if name in self._pools else LOCAL
+        """The pool here for what is in the source's pool *name*."""
+        if name in self.stays:
+            return self.stays[name]
+        # A name may stand for other storage here, in which the VM's own files stay.
+        return name if name in self._pools and name not in self.stays.values() else LOCAL
 
     def image(self, id: str | None) -> Image | None:
         """The image here that is the same as the one with that id there."""
@@ -46,7 +53,7 @@ class Adaptation:
         images = self._offer.images
         return [one for one in images if one.id in needed and self._here[one.id] is None]
 
-    def files(self) -> list[KeptFile]:
+    def files(self) -> list[SnapshotFile]:
         """Those of its snapshots that have to come along.
 
         Raises VmUnavailableError: two of them would be the same file here.
@@ -54,7 +61,7 @@ class Adaptation:
         found = [file for file in self._offer.files if file.pool not in self.stays]
         places = Counter((self.pool(file.pool), file.file) for file in found)
         for file in found:
-            if places[self.pool(file.pool), file.file] > 1 and file.pool not in self._pools:
+            if places[self.pool(file.pool), file.file] > 1 and self.pool(file.pool) != file.pool:
                 raise VmUnavailableError(
                     f"{self._offer.machine.name} needs the pool {file.pool}",
                     why="its snapshots have files of one name in several pools",
@@ -115,9 +122,11 @@ class Adaptation:
 
     def _disk(self, disk: Disk) -> Disk:
         if disk.pool in self.stays and disk.kind != "cdrom":
-            return disk
+            return disk.model_copy(update={"pool": self.pool(disk.pool)})
         image = self.image(disk.image)
         if disk.kind == "cdrom":
+            if not disk.file:  # An empty drive.
+                return disk.model_copy(update={"pool": self.pool(disk.pool)})
             changes = {"file": f"images/{image.file}", "pool": image.pool} if image else {}
             return disk.model_copy(update={**changes, "image": image.id if image else None})
         changes = {"pool": self.pool(disk.pool)}

@@ -1,24 +1,46 @@
-"""The node that a machine comes to: it prepares everything, and takes the machine over when its old node
-has let go of it."""
+"""The destination of a migration. It prepares everything, and takes the VM over once the source has
+handed it over."""
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
 
-from novacron.component import JsonObject
+from novacron.database.host_records import HostRecords
 from novacron.dwcp import guest_memory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NativeError, NovaCronError
 from novacron.orchestration.migration import forecast
 from novacron.orchestration.migration.adaptation import Adaptation
 from novacron.orchestration.migration.files import FileReceiver
-from novacron.orchestration.migration.offer import Offer, read_offer
+from novacron.orchestration.migration.messages import (
+    FOUND,
+    LEAVING,
+    OFFER,
+    PREPARE,
+    TAKE,
+    WITHDRAW,
+    FoundRequest,
+    FoundResponse,
+    LeavingRequest,
+    MigrationRef,
+    OfferResponse,
+    PrepareRequest,
+    PrepareResponse,
+    TakeRequest,
+    TakeResponse,
+    WithdrawResponse,
+)
+from novacron.orchestration.migration.mirrors import exports_of, image_node
+from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.preflight import Preflight
+from novacron.orchestration.migration.receipts import Receipts
+from novacron.orchestration.migration.records import Arrive, EndArrival, Start
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import check_done
@@ -27,19 +49,21 @@ from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
-from novacron.vm.storage.images import image_file
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage import transfer
+from novacron.vm.storage.pools import LOCAL, Pool, Pools
 
-ALONE = 20.0
-"""Seconds without its old node after which a machine that has not arrived is given up."""
-LOOK = 1.0
-SOON = 0.015
+log = logging.getLogger("novacron.vm")
+
+PEER_TIMEOUT_SECONDS = 20.0
+"""Seconds without its old node after which a VM that has not arrived is given up."""
+POLL_INTERVAL_SECONDS = 1.0
+PAGE_POLL_INTERVAL_SECONDS = 0.015
 
 
 class _Arrival:
@@ -50,12 +74,12 @@ class _Arrival:
         self.files = files
         self.node = node
         self.node_name = node_name
-        self.asked = {"vm.prepare": trio.Event(), "vm.take": trio.Event()}
-        self.done = {"vm.prepare": trio.Event(), "vm.take": trio.Event()}
-        self.answer: JsonObject = {}
+        self.prepare_requested, self.prepared = trio.Event(), trio.Event()
+        self.take_requested, self.taken = trio.Event(), trio.Event()
+        self.prepare_response: PrepareResponse | None = None
+        self.take_response = TakeResponse()
         self.goes_on = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
-        self.drained = False
         self.task = ""
         self.passage: guest_memory.Passage | None = None
         """The stream of the guest's memory, once it has begun."""
@@ -79,6 +103,7 @@ class MigrationDestination:
         images: Images,
         provisioner: Provisioner,
         peers: Peers,
+        records: HostRecords,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
@@ -88,39 +113,37 @@ class MigrationDestination:
         self._images = images
         self._provisioner = provisioner
         self._peers = peers
-        self._checking = Preflight(inventory, pools, hypervisor, power, admission, provisioner)
+        self._preflight = Preflight(inventory, pools, hypervisor, power, admission)
+        self._receipts = Receipts(records)
         self._arrivals: dict[str, _Arrival] = {}
-        tasks.handle("vm.arrive", self._arrive)
-        tasks.undo("end_arrival", self._end_arrival, safe_later=True)
-        peers.answer("vm.offer", self._take_offer)
-        for step in ("vm.prepare", "vm.take"):
-            peers.answer(step, partial(self._take_step, step))
-        peers.answer("vm.found", self._tell_found)
-        peers.answer("vm.withdraw", self._take_withdrawal)
+        tasks.register(Arrive, self._arrive)
+        tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
+        OFFER.serve(peers, self._serve_offer)
+        PREPARE.serve(peers, self._serve_prepare)
+        TAKE.serve(peers, self._serve_take)
+        FOUND.serve(peers, self._serve_found)
+        WITHDRAW.serve(peers, self._serve_withdraw)
 
-    # --- What the other node asks for ------------------------------------------------------------
+    # --- The source's requests ---------------------------------------------------------------------
 
-    async def _take_offer(self, node: str, body: JsonObject) -> JsonObject:
-        """Whether the machine can come. With ``try`` nothing is done beyond that, and with ``report`` it is
-        said of each part."""
-        offer = read_offer(body)
+    async def _serve_offer(self, node: str, offer: Offer) -> OfferResponse:
         await self._end_earlier(node, offer)
         adaptation = self._fit(offer)
-        machine = adaptation.machine()
-        checks = await self._checking.look(offer, adaptation)
-        if body.get("report"):
+        vm = adaptation.machine()
+        checks = await self._preflight.run(offer, adaptation)
+        if offer.report:
             self._peers.stop_streams(forecast.SERVICE)
             self._peers.serve_streams(forecast.SERVICE, forecast.serve_rate)
-        elif wrong := next((check.error for check in checks if check.error), None):
-            raise wrong
-        answer: JsonObject = {
-            "checks": [check.to_wire() for check in checks],
-            "disk_bytes": sum(adaptation.disk_bytes().values()),
-            "missing": [image.id for image in adaptation.missing()],
-            "files": [[file.pool, file.file] for file in adaptation.files()],
-        }
-        if body.get("try"):
-            return answer
+        elif refusal := next((check.error for check in checks if check.error), None):
+            raise refusal
+        response = OfferResponse(
+            checks=tuple(check.result() for check in checks),
+            disk_bytes=sum(adaptation.disk_bytes().values()),
+            missing=tuple(image.id for image in adaptation.missing()),
+            files=tuple((file.pool, file.file) for file in adaptation.files()),
+        )
+        if offer.dry_run or offer.report:
+            return response
         caller = f"node:{node}"
         files = FileReceiver(
             self._peers,
@@ -131,126 +154,145 @@ class MigrationDestination:
             caller,
             partial(self._fit, offer),
         )
-        arrival = _Arrival(offer, files, node, str(body.get("node_name", "")) or node[:8])
-        arrival.drained = bool(body.get("drained", False))
+        arrival = _Arrival(offer, files, node, offer.node_name or node[:8])
         self._arrivals[offer.move] = arrival
         try:
-            task = await self._tasks.submit(
-                "vm.arrive",
-                machine.name,
-                {"move": offer.move, "id": machine.id},
+            task = await self._tasks.enqueue(
+                Arrive(id=vm.id, move=offer.move),
+                vm.name,
                 caller=caller,
-                holds=[machine.id],
+                holds=[vm.id],
             )
         except NovaCronError:
             del self._arrivals[offer.move]
             await files.end()
             raise
         arrival.task = task.id
-        return answer
+        return response
 
     async def _end_earlier(self, node: str, offer: Offer) -> None:
-        """A node that offers a machine again has given up its last attempt, and could not say so."""
+        """A node that offers a VM again may have given up its last attempt, and could not say so. But a dry run
+        may also come while that attempt is under way."""
         for arrival in list(self._arrivals.values()):
             if (arrival.node, arrival.offer.machine.id) == (node, offer.machine.id):
-                await self._withdraw(arrival)
+                request = LeavingRequest(move=arrival.offer.move)
+                if not (await LEAVING.call(self._peers, node, request)).under_way:
+                    await self._withdraw(arrival)
 
     async def _withdraw(self, arrival: _Arrival) -> None:
-        if self._tasks.view(arrival.task)["state"] not in ENDED:
+        if arrival.task and self._tasks.view(arrival.task)["state"] not in ENDED:
             with contextlib.suppress(VmConflictError):
                 await self._tasks.cancel(arrival.task)
+        # A task that was still waiting has not cleaned up.
+        await self._forget(arrival)
 
-    async def _take_step(self, step: str, node: str, body: JsonObject) -> JsonObject:
-        arrival = self._arrivals.get(str(body["move"]))
+    async def _forget(self, arrival: _Arrival) -> None:
+        with trio.CancelScope(shield=True):
+            await arrival.files.end()
+        self._arrivals.pop(arrival.offer.move, None)
+
+    def _expected(self, node: str, move: str) -> _Arrival:
+        arrival = self._arrivals.get(move)
         if arrival is None or arrival.node != node:
-            if step == "vm.take" and self._has_arrived(body):
-                return {}
-            raise VmNotFoundError("the machine is not expected here any more")
-        arrival.goes_on = bool(body.get("goes_on", False))
-        if step == "vm.prepare":
-            arrival.images = [str(id) for id in body.get("images", ())][: guest_memory.MOST_IMAGES]
-        arrival.asked[step].set()
-        task = await _first(arrival.done[step].wait, partial(self._tasks.ended, arrival.task))
-        if not arrival.done[step].is_set():
+            raise VmNotFoundError(
+                "the destination no longer expects the VM", remedy="migrate it again"
+            )
+        return arrival
+
+    async def _wait_for(self, arrival: _Arrival, step: trio.Event) -> None:
+        """Raises VmError: the arrival failed before *step*."""
+        task = await _first(step.wait, partial(self._tasks.ended, arrival.task))
+        if not step.is_set():
             assert isinstance(task, Task)
             check_done(task)
-        return arrival.answer
 
-    async def _tell_found(self, node: str, body: JsonObject) -> JsonObject:
-        """How many pages were read from images, when they are more than the other node knows of."""
-        arrival = self._arrivals.get(str(body["move"]))
-        if arrival is None or arrival.node != node:
-            raise VmNotFoundError("the machine is not expected here any more")
-        with trio.move_on_after(LOOK):
-            while arrival.read_pages() <= int(body["read"]):  # noqa: ASYNC110 - C tells nobody
-                await trio.sleep(SOON)
-        return {"read": arrival.read_pages()}
+    async def _serve_prepare(self, node: str, request: PrepareRequest) -> PrepareResponse:
+        arrival = self._expected(node, request.move)
+        arrival.images = list(request.images[: guest_memory.MOST_IMAGES])
+        arrival.prepare_requested.set()
+        await self._wait_for(arrival, arrival.prepared)
+        assert arrival.prepare_response is not None
+        return arrival.prepare_response
 
-    async def _take_withdrawal(self, node: str, body: JsonObject) -> JsonObject:
-        """The other node wants to go on with the machine. It may where this answers that nobody took it:
-        then nobody ever will."""
-        arrival = self._arrivals.get(str(body["move"]))
-        if arrival is not None and arrival.node == node and not self._has_arrived(body):
+    async def _serve_take(self, node: str, request: TakeRequest) -> TakeResponse:
+        if request.move not in self._arrivals and await self._has_arrived(request):
+            return TakeResponse()
+        arrival = self._expected(node, request.move)
+        arrival.goes_on = request.goes_on
+        arrival.take_requested.set()
+        await self._wait_for(arrival, arrival.taken)
+        return arrival.take_response
+
+    async def _serve_found(self, node: str, request: FoundRequest) -> FoundResponse:
+        """Responds once more pages were read from images than the source knows of."""
+        arrival = self._expected(node, request.move)
+        with trio.move_on_after(POLL_INTERVAL_SECONDS):
+            while arrival.read_pages() <= request.read:  # noqa: ASYNC110 - C tells nobody
+                await trio.sleep(PAGE_POLL_INTERVAL_SECONDS)
+        return FoundResponse(read=arrival.read_pages())
+
+    async def _serve_withdraw(self, node: str, request: MigrationRef) -> WithdrawResponse:
+        arrival = self._arrivals.get(request.move)
+        if arrival is not None and arrival.node == node and not self._is_on_record(request):
             await self._withdraw(arrival)
-        return {"taken": self._has_arrived(body)}
+        return WithdrawResponse(taken=await self._has_arrived(request))
 
-    def _has_arrived(self, body: JsonObject) -> bool:
-        machine = self._inventory.machines.get(str(body["id"]))
-        return (
-            machine is not None
-            and machine.move is not None
-            and (machine.move.id, machine.move.state) == (body["move"], "arrived")
-        )
+    async def _has_arrived(self, request: MigrationRef) -> bool:
+        # An earlier release stored no receipt.
+        return self._is_on_record(request) or await self._receipts.has(request.move)
+
+    def _is_on_record(self, request: MigrationRef) -> bool:
+        vm = self._inventory.machines.get(request.id)
+        move = vm.move if vm is not None else None
+        return move is not None and (move.id, move.state) == (request.move, "arrived")
 
     def _fit(self, offer: Offer) -> Adaptation:
         return Adaptation(offer, self._inventory.images.values(), self._pools.all())
 
     # --- The arrival -------------------------------------------------------------------------------
 
-    async def _arrive(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        arrival = self._arrivals.get(arguments["move"])
+    async def _arrive(self, task: TaskContext, arguments: Arrive) -> None:
+        arrival = self._arrivals.get(arguments.move)
         if arrival is None:
-            raise VmError("the machine did not arrive", why="this node was started meanwhile")
+            raise VmError("the VM did not arrive", why="the destination was restarted")
         offer = arrival.offer
         services = [f"vm.{kind}.{offer.move}" for kind in ("disk", "memory")]
         try:
-            running.progress(f"waiting for {arrival.node_name}")
-            await self._unless_alone(arrival, arrival.asked["vm.prepare"].wait)
+            task.progress(f"waiting for {arrival.node_name}")
+            await self._unless_alone(arrival, arrival.prepare_requested.wait)
             adaptation = self._fit(offer)
-            machine = adaptation.machine()
+            # Sending images and snapshots may have taken hours.
+            for check in await self._preflight.run(offer, adaptation, files_received=True):
+                if check.error is not None:
+                    raise check.error
+            vm = adaptation.machine()
             move = Move(
                 id=offer.move,
                 node=arrival.node,
                 node_name=arrival.node_name,
                 state="arriving",
-                shared=tuple(sorted(adaptation.stays)),
-                drained=arrival.drained,
+                shared=tuple(sorted(adaptation.stays.values())),
+                drained=offer.drained,
             )
-            machine = machine.model_copy(update={"move": move, "wanted": "stopped"})
-            putting = self._inventory.to_record(machine)
-            await running.undo_with(
-                "end_arrival", putting, id=machine.id, move=move.id, running=offer.running
-            )
-            self._inventory.cache(machine)
-            running.progress("making its disks")
-            anew = tuple(disk for disk in machine.disks if disk.id not in offer.above)
-            await self._provisioner.make_files(
-                machine.model_copy(update={"disks": anew}), move.shared
-            )
-            await arrival.files.place(machine, move.shared)
+            vm = vm.model_copy(update={"move": move, "wanted": "stopped"})
+            undo = EndArrival(id=vm.id, move=move.id, running=offer.running, claims=True)
+            with trio.CancelScope(shield=True):
+                await task.record_undo(undo, self._inventory.to_record(vm))
+                self._inventory.cache(vm)
+            task.progress("making its disks")
+            for pool in self._copied_to(vm, move):
+                await transfer.claim(self._pools, pool, vm, move.id)
+            anew = tuple(disk for disk in vm.disks if disk.id not in offer.above)
+            await self._provisioner.make_files(vm.model_copy(update={"disks": anew}), move.shared)
+            await arrival.files.place(vm, move.shared)
+            for pool in self._copied_to(vm, move):
+                await transfer.make_durable(self._pools, pool, vm.id)
             if offer.running:
-                guest = await self._power.start(machine, incoming=True)
-                offer.check_cpu(await cpu_of(guest, machine.cpu_model))
+                guest = await self._power.start(vm, incoming=True)
+                offer.check_cpu(await cpu_of(guest, vm.cpu_model))
             else:
-                guest = await self._power.open_disks(machine, incoming=True)
-            nodes = {
-                disk.name: f"disk-{disk.name}"
-                for disk in machine.disks
-                if disk.kind == "disk" and disk.pool not in move.shared
-            }
-            if machine.firmware == "uefi" and machine.pool not in move.shared:
-                nodes["variables"] = "variables"
+                guest = await self._power.open_disks(vm, incoming=True)
+            nodes = exports_of(vm, move.shared)
             images = await self._open_images(arrival.images, adaptation, guest)
             arrival.images = list(images)
             await mirroring.export(guest, nodes, list(images.values()))
@@ -258,33 +300,42 @@ class MigrationDestination:
             self._peers.serve_streams(services[1], partial(self._take_memory, arrival, guest))
             same = [
                 disk.name
-                for disk in machine.disks
+                for disk in vm.disks
                 if disk.kind == "disk" and (disk.image or disk.id in offer.above)
             ]
-            arrival.answer = {
-                "changes_only": same,
-                "shared": list(move.shared),
-                "images": arrival.images,
-            }
-            arrival.done["vm.prepare"].set()
-            running.progress(f"coming from {arrival.node_name}")
+            arrival.prepare_response = PrepareResponse(
+                changes_only=tuple(same),
+                shared=tuple(sorted(adaptation.stays)),
+                images=tuple(arrival.images),
+            )
+            arrival.prepared.set()
+            task.progress(f"coming from {arrival.node_name}")
             await self._unless_alone(arrival, partial(self._taken, arrival, guest))
             asked_at = trio.current_time()
-            await self._take_over(arrival, machine, guest)
-            arrival.answer = {"goes_on_after": max(0.0, guest.resumed_at - asked_at)}
-            arrival.done["vm.take"].set()
-            kept = self._inventory.machine(machine.id)
+            await self._take_over(arrival, vm, guest)
+            resumed_after = max(0.0, guest.resumed_at - asked_at)
+            arrival.take_response = TakeResponse(goes_on_after=resumed_after)
+            arrival.taken.set()
+            await self._release_claims(vm, move)
+            await self._receipts.prune()
+            kept = self._inventory.machine(vm.id)
             if kept.wanted == "running" and kept.id not in self._power.guests:
-                running.progress("starting it")
+                task.progress("starting it")
                 await self._power.start(kept)
             result = {"id": kept.id, "name": kept.name, "from": arrival.node_name}
-            await running.commit(result=result)
+            await task.commit(result=result)
         finally:
             for service in services:
                 self._peers.stop_streams(service)
-            with trio.CancelScope(shield=True):
-                await arrival.files.end()
-            del self._arrivals[offer.move]
+            await self._forget(arrival)
+
+    def _copied_to(self, vm: Vm, move: Move) -> list[Pool]:
+        names = transfer.owned_pools(vm).difference(move.shared)
+        return [self._pools.get(name) for name in sorted(names)]
+
+    async def _release_claims(self, vm: Vm, move: Move) -> None:
+        for pool in self._copied_to(vm, move):
+            await transfer.release_claim(self._pools, pool, vm.id, move.id)
 
     async def _open_images(
         self, ids: list[str], adaptation: Adaptation, guest: Guest
@@ -296,15 +347,18 @@ class MigrationDestination:
         found: dict[str, str] = {}
         for id in ids:
             if image := adaptation.image(id):
-                node = files.node(self._pools.get(image.pool).place(image_file(image)))
+                node = image_node(self._pools, files, image)
                 found |= {id: node} if node else {}
         return found
 
     async def _take_memory(self, arrival: _Arrival, guest: Guest, stream: ByteStream) -> None:
         async def tell_damaged(number: int, why: NativeError) -> None:
-            asked = {"move": arrival.offer.move, "damaged": arrival.images[number], "why": str(why)}
+            image = arrival.images[number]
+            request = LeavingRequest(move=arrival.offer.move, damaged=image, why=str(why))
             with contextlib.suppress(NovaCronError):
-                await self._peers.ask(arrival.node, "vm.leaving", asked, within=ALONE)
+                await LEAVING.call(
+                    self._peers, arrival.node, request, timeout_seconds=PEER_TIMEOUT_SECONDS
+                )
 
         memory = await self._hypervisor.memory(guest.id)
         try:
@@ -322,26 +376,26 @@ class MigrationDestination:
             os.close(memory)
 
     async def _taken(self, arrival: _Arrival, guest: Guest) -> None:
-        await _first(arrival.asked["vm.take"].wait, guest.ended.wait)
+        await _first(arrival.take_requested.wait, guest.ended.wait)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.failure, guest.id)
             raise VmError(f"the QEMU that waited for {guest.name} ended", why=why)
 
     async def _unless_alone(self, arrival: _Arrival, wait: Callable[[], Awaitable[object]]) -> None:
         """Wait, but not for a node that is gone, or has given the move up and could not say so."""
-        why = f"there was no answer from {arrival.node_name} for {ALONE:g} s"
+        why = f"there was no answer from {arrival.node_name} for {PEER_TIMEOUT_SECONDS:g} s"
 
         async def alone() -> None:
             nonlocal why
-            until = trio.current_time() + ALONE
+            until = trio.current_time() + PEER_TIMEOUT_SECONDS
             while trio.current_time() < until:
-                await trio.sleep(LOOK)
+                await trio.sleep(POLL_INTERVAL_SECONDS)
                 with trio.move_on_at(until), contextlib.suppress(NovaCronError):
-                    asked = {"move": arrival.offer.move}
-                    if not (await self._peers.ask(arrival.node, "vm.leaving", asked))["under_way"]:
-                        why = f"{arrival.node_name} gave the move up"
+                    request = LeavingRequest(move=arrival.offer.move)
+                    if not (await LEAVING.call(self._peers, arrival.node, request)).under_way:
+                        why = f"{arrival.node_name} abandoned the migration"
                         return
-                    until = trio.current_time() + ALONE
+                    until = trio.current_time() + PEER_TIMEOUT_SECONDS
 
         waited = trio.Event()
 
@@ -353,23 +407,28 @@ class MigrationDestination:
         if not waited.is_set():
             raise VmError(f"{arrival.offer.machine.name} did not arrive", why=why)
 
-    async def _take_over(self, arrival: _Arrival, machine: Vm, guest: Guest) -> None:
-        """From the record on the machine is this node's, whatever happens."""
+    async def _take_over(self, arrival: _Arrival, vm: Vm, guest: Guest) -> None:
+        """From the record on the VM is this node's, whatever happens."""
+        move = vm.move
+        assert move is not None
+        # The source deletes its copy on this node's word, and its QEMU ignores a failed last flush.
+        await mirroring.flush_exports(guest, exports_of(vm, move.shared))
         await mirroring.close_exports(guest)
         if arrival.offer.running:
             await migration.until_done(guest)
         wanted = arrival.offer.machine.wanted
-        move = machine.move
-        assert move is not None
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
-        machine = machine.with_hardware(self._fit(arrival.offer).next_hardware(machine))
+        vm = vm.with_hardware(self._fit(arrival.offer).next_hardware(vm))
         if arrival.goes_on:
             # A node that dies behind the record lets the guest go on when it is back.
             await trio.to_thread.run_sync((guest.directory / live_layers.MARK).touch)
-        await self._inventory.save(machine.model_copy(update=arrived))
-        await self._go_on(guest, running=arrival.offer.running)
+        vm = vm.model_copy(update=arrived)
+        await self._inventory.modify(
+            vm.id, lambda _: vm, store=partial(self._receipts.store, move.id)
+        )
+        await self._resume(guest, running=arrival.offer.running)
 
-    async def _go_on(self, guest: Guest, *, running: bool) -> None:
+    async def _resume(self, guest: Guest, *, running: bool) -> None:
         if running:
             await live_layers.let_go(guest)
             await migration.announce(guest)
@@ -380,19 +439,33 @@ class MigrationDestination:
             await guest.end()
             await guest.settled.wait()
 
-    async def _end_arrival(self, id: str, move: str, running: bool) -> None:
-        """Take back what has not arrived; what has is seen through."""
-        machine = self._inventory.machines.get(id)
-        if machine is None or machine.move is None or machine.move.id != move:
+    async def _end_arrival(self, step: EndArrival) -> None:
+        """Roll back an arrival before the takeover, and complete one after it."""
+        vm = self._inventory.machines.get(step.id)
+        if vm is None or vm.move is None or vm.move.id != step.move:
             return
-        guest = self._power.guests.get(id)
-        if machine.move.state == "arrived":
-            if guest is not None:
-                await guest.reached(live_layers.SLOW)
-                await self._go_on(guest, running=running)
+        if vm.move.state == "arrived":
+            if (guest := self._power.guests.get(step.id)) is not None:
+                with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
+                    await guest.reached(live_layers.SLOW)
+                    await self._resume(guest, running=step.running)
+            await self._release_claims(vm, vm.move)
+            if vm.wanted == "running" and step.id not in self._power.guests:
+                start = Start(id=step.id)
+                await self._tasks.enqueue(start, vm.name, holds=[step.id], resumes=True)
             return
-        await self._provisioner.remove_files(machine, machine.move.shared)
-        await self._inventory.drop(id)
+        copied = self._copied_to(vm, vm.move)
+        spared = transfer.owned_pools(vm)
+        if not step.claims:
+            # Without a claim, the files in any other pool may be the source's own.
+            spared -= {LOCAL}.difference(vm.move.shared)
+            if any(pool.name != LOCAL for pool in copied):
+                text = "files of an interrupted migration may remain; run `novacron pool check`"
+                log.warning(text, extra={"vm": vm.name})
+        await self._provisioner.remove_files(vm, spared)
+        for pool in copied:
+            await transfer.remove_claimed(self._pools, pool, step.id, step.move)
+        await self._inventory.drop(step.id)
 
 
 async def _first(*waits: Callable[[], Awaitable[object]]) -> object:

@@ -11,7 +11,7 @@ from novacron.component import JsonObject
 from novacron.dwcp.pba.allocation import Claim
 from novacron.dwcp.pba.flows import MOVE_WEIGHT
 from novacron.dwcp.pba.outlook import Band
-from novacron.orchestration.migration.files import check_files
+from novacron.orchestration.migration.files import files_to_send
 from novacron.orchestration.migration.forecast import (
     Load,
     duration,
@@ -20,6 +20,7 @@ from novacron.orchestration.migration.forecast import (
     packed_size,
     written_rate,
 )
+from novacron.orchestration.migration.messages import OFFER, CheckResult, OfferResponse, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import MigrateVm
@@ -30,7 +31,7 @@ ALONE = 0.999
 """Its part of a link on which a move is alone, but for rounding."""
 
 
-async def foresee(
+async def dry_run(
     peers: Peers,
     hypervisor: Hypervisor,
     wanted: MigrateVm,
@@ -41,11 +42,11 @@ async def foresee(
     patient: bool,
 ) -> JsonObject:
     """*guest*: the machine's, where it would go on running. *patient*: as for :func:`link_band`."""
-    asked = {"try": True, "report": True}
-    answer = await peers.ask(node.id, "vm.offer", offer.to_wire() | asked)
-    load = await load_of(hypervisor, node, offer, answer, guest)
+    request = offer.model_copy(update={"dry_run": True, "report": True})
+    response = await OFFER.call(peers, node.id, request)
+    load = await load_of(hypervisor, node, offer, response, guest)
     # A node that knows no checks has refused by now what does not fit.
-    checks = [_checked(one) for one in answer.get("checks", ())]
+    checks = [_checked(one) for one in response.checks]
     found: JsonObject = {
         "vm": offer.machine.name,
         "node": node.name,
@@ -53,7 +54,7 @@ async def foresee(
         "fits": all(one["fits"] for one in checks),
         "checks": checks,
         "memory_bytes": load.memory,
-        **_file_bytes(node, offer, answer),
+        **_file_bytes(node, offer, response),
         "wire_bytes": load.size,
         "link_predicted": False,
         "promised": None,
@@ -97,21 +98,16 @@ async def foresee(
     }
 
 
-def _checked(said: JsonObject) -> JsonObject:
-    error = said["error"] or {}
-    return {
-        "part": said["part"],
-        "text": said["text"],
-        "fits": not error,
-        **{name: error.get(name, "") for name in ("what", "why", "remedy")},
-    }
+def _checked(check: CheckResult) -> JsonObject:
+    refusal = (check.error or Refusal()).model_dump(exclude={"code"})
+    return {"part": check.part, "text": check.text, "fits": check.error is None, **refusal}
 
 
 async def load_of(
-    hypervisor: Hypervisor, node: Node, offer: Offer, answer: JsonObject, guest: Guest | None
+    hypervisor: Hypervisor, node: Node, offer: Offer, response: OfferResponse, guest: Guest | None
 ) -> Load:
-    """The bytes to send to *node*, given its *answer* to the offer."""
-    files = sum(_file_bytes(node, offer, answer).values())
+    """The bytes to send to *node*, given its *response* to the offer."""
+    files = sum(_file_bytes(node, offer, response).values())
     if guest is None:
         return Load(files, 0, 0)
     memory = await hypervisor.memory(guest.id)
@@ -123,9 +119,11 @@ async def load_of(
         os.close(memory)
 
 
-def _file_bytes(node: Node, offer: Offer, answer: JsonObject) -> dict[str, int]:
+def _file_bytes(node: Node, offer: Offer, response: OfferResponse) -> dict[str, int]:
     return {
-        "disk_bytes": answer.get("disk_bytes", 0),
-        "snapshot_bytes": sum(file.size_bytes for file in check_files(offer, answer, node.name)),
-        "image_bytes": sum(one.file_bytes for one in offer.images if one.id in answer["missing"]),
+        "disk_bytes": response.disk_bytes,
+        "snapshot_bytes": sum(
+            file.size_bytes for file in files_to_send(offer, response, node.name)
+        ),
+        "image_bytes": sum(one.file_bytes for one in offer.images if one.id in response.missing),
     }

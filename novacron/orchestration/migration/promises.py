@@ -9,13 +9,13 @@ from collections.abc import Iterator
 
 from novacron.component import JsonObject
 from novacron.dwcp.pba.flows import MoveFlow
+from novacron.orchestration.migration.records import Migrate, Promise
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.requests import MigrateVm
-from novacron.orchestration.tasks.queue import Task
 from novacron.vm.errors import VmConflictError
 
 
-def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> JsonObject:
+def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
     """The promise that is stored with the task of a move.
 
     Raises:
@@ -28,33 +28,35 @@ def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> JsonObject:
             why=f"it takes about {math.ceil(low)} s at best",
             remedy="give a later time, or move it without one",
         )
-    return {
-        "deadline_at": None if within is None else asked_at + within,
-        "floor_bps": wanted.floor_bps,
-        "promised": bool(plan["promised"]),
-        **{name: plan[name] for name in ("seconds_low", "seconds_high", "wire_bytes")},
-    }
+    return Promise(
+        deadline_at=None if within is None else asked_at + within,
+        floor_bps=wanted.floor_bps,
+        promised=bool(plan["promised"]),
+        seconds_low=low,
+        seconds_high=plan["seconds_high"],
+        wire_bytes=plan["wire_bytes"],
+    )
 
 
 @contextlib.contextmanager
-def sharing(peers: Peers, move: str, task: Task) -> Iterator[MoveFlow]:
-    """Within it the streams of *move* have their share of the link."""
-    given = task.arguments.get("promise", {})
+def sharing(peers: Peers, move: str, vm_name: str, arguments: Migrate) -> Iterator[MoveFlow]:
+    """Within it the streams of the migration *move* have their share of the link."""
+    given = arguments.promise or Promise()
     flow = MoveFlow(
-        task.arguments["node"],
-        task.subject,
-        size_bytes=given.get("wire_bytes", 0),
-        deadline_at=given.get("deadline_at"),
-        floor_bps=given.get("floor_bps", 0),
+        arguments.node,
+        vm_name,
+        size_bytes=given.wire_bytes,
+        deadline_at=given.deadline_at,
+        floor_bps=given.floor_bps,
     )
     with peers.pba.carrying(move, flow) if peers.pba is not None else contextlib.nullcontext():
         yield flow
 
 
-def outcome(task: Task, flow: MoveFlow) -> JsonObject:
-    """For the result of a move that has just ended."""
-    if "promise" not in task.arguments:
+def outcome(given: Promise | None, flow: MoveFlow) -> JsonObject:
+    """For the result of a migration that has just ended."""
+    if given is None:
         return {}
     early = None if flow.deadline_at is None else round(flow.deadline_at - time.time(), 3)
-    came = {"early_seconds": early, "rate_bps": round(flow.mean_bps())}
-    return {"promise": task.arguments["promise"] | came}
+    measured = {"early_seconds": early, "rate_bps": round(flow.mean_bps())}
+    return {"promise": given.model_dump(mode="json") | measured}

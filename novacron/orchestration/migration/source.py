@@ -1,14 +1,14 @@
-"""The node that a machine leaves. It lets go durably before the other one takes over: from there on the
-machine runs here again only if that node says that it never will there."""
+"""The source of a migration. It records the handover durably before the destination takes over: from
+then on the VM runs here again only if that node says that it never will there."""
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import time
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import trio
 
@@ -20,45 +20,65 @@ from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.hardware import memory as ask_memory
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration import metrics, promises
-from novacron.orchestration.migration.dry_run import foresee, load_of
-from novacron.orchestration.migration.files import check_files, read_kept, send_image, send_kept
+from novacron.orchestration.migration.dry_run import dry_run, load_of
+from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
 from novacron.orchestration.migration.forecast import Load
-from novacron.orchestration.migration.offer import KeptFile, Offer
+from novacron.orchestration.migration.messages import (
+    FOUND,
+    LEAVING,
+    OFFER,
+    PREPARE,
+    TAKE,
+    WITHDRAW,
+    FoundRequest,
+    LeavingRequest,
+    LeavingResponse,
+    MigrationRef,
+    OfferResponse,
+    PrepareRequest,
+    TakeRequest,
+)
+from novacron.orchestration.migration.mirrors import mirrors_of
+from novacron.orchestration.migration.offer import Offer, OfferedCpu
+from novacron.orchestration.migration.records import Migrate, Settle, Start, Stay
+from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node, Peers, short_window
+from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.spec_versions import check_node_holds
 from novacron.orchestration.tasks.progress import RoundsPace
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory, images_of
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import Power, check_here
 from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
 from novacron.vm.live.migration import Rounds, Terms
-from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, new_id
-from novacron.vm.storage import image_index
-from novacron.vm.storage.images import image_file, index_file
-from novacron.vm.storage.layers import backing_name
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage import transfer, volumes
+from novacron.vm.storage.pools import Pools, pools_of
+from novacron.vm.storage.transfer import SnapshotFile
 
-SHUT_DOWN = 120.0
+log = logging.getLogger("novacron.vm")
+
+SHUTDOWN_SECONDS = 120.0
 """Seconds that a guest has to shut down before it moves offline; more for a large one."""
 PREPARE_SECONDS = 3600.0
 """For the destination to create disks and start QEMU. It has deadlines of its own, and is asked each second
 whether it is still there."""
 CACHE_SHARE = 0.5
 """The share of free memory that may cache sent pages, so that changes travel as differences."""
-LOST = 20.0
-"""Seconds without an answer of the other node after which a machine stays here."""
-LOOK = 1.0
-ASK_AGAIN = 2.0
-"""Seconds between two questions to a node that may have the machine."""
+PEER_TIMEOUT_SECONDS = 20.0
+"""Seconds without an response of the other node after which a VM stays here."""
+POLL_INTERVAL_SECONDS = 1.0
+RETRY_SECONDS = 2.0
+"""Seconds between two questions to a node that may have the VM."""
 
 
 class MigrationSource:
@@ -72,6 +92,7 @@ class MigrationSource:
         provisioner: Provisioner,
         admission: Admission,
         peers: Peers,
+        pool_sharing: PoolSharing,
         node_name: str,
     ) -> None:
         self._inventory = inventory
@@ -83,158 +104,173 @@ class MigrationSource:
         self._admission = admission
         self._peers = peers
         self._node_name = node_name
-        tasks.handle("vm.migrate", self._migrate)
-        tasks.handle("vm.settle", self._settle)
-        tasks.undo("stay", self._stay)
+        self._storage = SharedStorage(pools, peers, pool_sharing)
+        tasks.register(Migrate, self._migrate)
+        tasks.register(Settle, self._settle, despite_rollback=True)
+        tasks.register_undo(Stay, self._stay)
         self._moves: dict[str, VmError | None] = {}
-        """Ids of those under way, and what the other node found wrong."""
-        peers.answer("vm.leaving", self._tell)
+        """Ids of the migrations under way, each with what its destination has reported."""
+        LEAVING.serve(peers, self._serve_leaving)
 
     # --- Asking ------------------------------------------------------------------------------------
 
     async def migrate(self, wanted: MigrateVm, caller: str, *, drained: bool = False) -> Task:
-        """Move a machine to another node. Raises NovaCronError: it cannot go there; nothing was done."""
+        """Move a VM to another node. Raises NovaCronError: it cannot go there; nothing was done."""
         asked_at = time.time()
-        machine, node, offer = await self._offered(wanted)
+        vm = self._inventory.machine(wanted.vm)
+        check_here(vm)
+        node = await self._peers.find(wanted.to)
+        offer = await self._describe(vm, node, offline=wanted.offline)
         try:
-            await self._offer_to(node, offer, {"try": True})
+            offer = await self._storage.describe(offer, node)
+            await self._send_offer(node, offer, dry_run=True)
         except VmError as exc:
             why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             raise type(exc)(
-                f"{machine.name} cannot go to {node.name}",
-                why=f"{node.name} says: {why}",
+                f"{vm.name} cannot migrate to {node.name}",
+                why=why,
                 remedy=exc.remedy,
             ) from exc
-        arguments = {"id": machine.id, "node": node.id, "node_name": node.name, "drained": drained}
-        terms = wanted.model_dump(include={"max_downtime", "limit_bps", "offline"})
+        promise = None
         if wanted.deadline_seconds or wanted.floor_bps:
-            plan = await self.foresee(wanted, patient=False)
-            terms["promise"] = promises.promise(wanted, plan, asked_at)
-        return await self._tasks.submit(
-            "vm.migrate", machine.name, arguments | terms, caller=caller, holds=[machine.id]
+            promise = promises.promise(wanted, await self.dry_run(wanted, patient=False), asked_at)
+        arguments = Migrate(
+            id=vm.id,
+            node=node.id,
+            node_name=node.name,
+            drained=drained,
+            max_downtime=wanted.max_downtime,
+            limit_bps=wanted.limit_bps,
+            offline=wanted.offline,
+            promise=promise,
         )
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
     async def plan(self, wanted: MigrateVm) -> Node:
-        """The node that a machine could go to now. Raises NovaCronError: it could not, in the words of that
+        """The node that a VM could go to now. Raises NovaCronError: it could not, in the words of that
         node."""
         _, node, offer = await self._offered(wanted)
-        await self._offer_to(node, offer, {"try": True})
+        await self._send_offer(node, offer, dry_run=True)
         return node
 
-    async def foresee(self, wanted: MigrateVm, *, patient: bool = True) -> JsonObject:
+    async def dry_run(self, wanted: MigrateVm, *, patient: bool = True) -> JsonObject:
         """A dry run of the migration: whether it fits, part by part, how much would
         be sent, and how long that would take."""
-        machine, node, offer = await self._offered(wanted)
-        guest = self._power.guests.get(machine.id) if offer.running else None
-        return await foresee(
+        vm, node, offer = await self._offered(wanted)
+        guest = self._power.guests.get(vm.id) if offer.running else None
+        return await dry_run(
             self._peers, self._hypervisor, wanted, node, offer, guest, patient=patient
         )
 
     async def load(self, wanted: MigrateVm) -> Load:
         """The bytes that a migration would send."""
-        machine, node, offer = await self._offered(wanted)
-        answer, _ = await self._offer_to(node, offer, {"try": True, "report": True})
-        guest = self._power.guests.get(machine.id)
-        return await load_of(self._hypervisor, node, offer, answer, guest)
+        vm, node, offer = await self._offered(wanted)
+        response, _ = await self._send_offer(node, offer, dry_run=True, report=True)
+        guest = self._power.guests.get(vm.id)
+        return await load_of(self._hypervisor, node, offer, response, guest)
 
-    async def _offer_to(
-        self, node: Node, offer: Offer, more: JsonObject
-    ) -> tuple[JsonObject, list[KeptFile]]:
-        """The other node's answer, and what it has to be sent of the machine's snapshots."""
-        answer = await self._peers.ask(node.id, "vm.offer", offer.to_wire() | more)
-        return answer, check_files(offer, answer, node.name)
+    async def _send_offer(
+        self, node: Node, offer: Offer, *, dry_run: bool = False, report: bool = False
+    ) -> tuple[OfferResponse, list[SnapshotFile]]:
+        """The destination's response, and the snapshot files that it needs."""
+        request = offer.model_copy(update={"dry_run": dry_run, "report": report})
+        response = await OFFER.call(self._peers, node.id, request)
+        return response, files_to_send(offer, response, node.name)
 
     async def _offered(self, wanted: MigrateVm) -> tuple[Vm, Node, Offer]:
-        machine = self._inventory.machine(wanted.vm)
+        vm = self._inventory.machine(wanted.vm)
         node = await self._peers.find(wanted.to)
-        guest = None if wanted.offline else self._power.guests.get(machine.id)
-        return machine, node, await self._offer(machine, guest, new_id())
+        return vm, node, await self._offer(vm, node, offline=wanted.offline)
 
-    async def _offer(self, machine: Vm, guest: Guest | None, move: str) -> Offer:
+    async def _offer(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
+        offer = await self._describe(vm, node, offline=offline)
+        return await self._storage.describe(offer, node)
+
+    async def _describe(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
+        """Raises VmError: on this node's side something stands against the migration."""
+        check_here(vm)
+        await self._pools.require_present(pools_of(vm, self._inventory.images))
+        guest = None if offline else self._power.guests.get(vm.id)
         facts = await self._hypervisor.facts()
         accelerator = facts.accelerator.name
-        needed = images_of(machine)
-        running = guest is not None
-        described = machine
-        if running:
+        described = vm
+        if guest is not None:
             # What its QEMU has, not what it will have after its next start.
-            described = machine.with_hardware(await self._hypervisor.hardware(machine))
-        images = [image for image in self._inventory.images.values() if image.id in needed]
-        files, above = await read_kept(self._pools, machine, images)
+            described = vm.with_hardware(await self._hypervisor.hardware(vm))
+        for spec in (vm, described):
+            await check_node_holds(self._peers, node, spec, f"cannot migrate {vm.name}")
+        known = self._inventory.images
+        for disk in described.disks:
+            if disk.kind == "cdrom" and disk.file and disk.image not in known:
+                raise VmConflictError(
+                    f"cannot migrate {vm.name}",
+                    why="its QEMU still holds an ISO whose image was deleted",
+                    remedy="restart it, or migrate it with --offline",
+                )
+        needed = images_of(vm) | images_of(described)
+        images = tuple(image for image in known.values() if image.id in needed)
+        files, above = await transfer.snapshot_files(self._pools, vm, images)
+        used_bytes, stands_on = {}, {}
+        for disk in vm.disks:
+            if disk.kind == "disk":
+                pool, image = self._pools.get(disk.pool), known.get(disk.image or "")
+                used_bytes[disk.id] = await volumes.used_bytes(pool, [disk.file])
+                if image is not None and await transfer.is_directly_on(self._pools, disk, image):
+                    stands_on[disk.id] = image.id
         cpu = await cpu_of(guest, described.cpu_model) if guest is not None else None
         return Offer(
-            move=move,
-            machine=described,
-            next=machine.hardware(),
-            used_bytes=await trio.to_thread.run_sync(self._used, machine),
+            move=new_id(),
+            vm=described,
+            next=vm.hardware(),
+            used_bytes=used_bytes,
             images=images,
-            stands_on=await trio.to_thread.run_sync(self._stands_on, machine),
-            accelerator=accelerator if running else "",
+            stands_on=stands_on,
+            accelerator=accelerator if guest is not None else "",
             memory_bytes=command_line.memory_bytes(described, accelerator, facts.qemu.version),
-            lacking=set(cpu.filtered if cpu else ()),
-            cpu=cpu,
-            running=running,
-            shared=[pool.name for pool in self._pools.all() if pool.shared],
-            files=files,
+            lacking=cpu.filtered if cpu else frozenset(),
+            cpu=OfferedCpu.model_validate(cpu.to_wire()) if cpu else None,
+            running=guest is not None,
+            files=tuple(files),
             above=above,
+            node_name=self._node_name,
         )
 
-    def _used(self, machine: Vm) -> dict[str, int]:
-        """Blocks on small reads."""
+    async def _page_indexes(self, offer: Offer) -> dict[str, Path]:
+        """Those of the images below the running VM's disks, by image id."""
+        used = {disk.image for disk in offer.machine.disks if disk.kind == "disk"}
         return {
-            disk.id: self._hypervisor.path(disk).stat().st_blocks * 512
-            for disk in machine.disks
-            if disk.kind == "disk"
+            image.id: index
+            for image in offer.images
+            if offer.running and image.id in used
+            if (index := await transfer.page_index(self._pools, image))
         }
 
-    def _stands_on(self, machine: Vm) -> dict[str, str]:
-        """Disks with a single layer on their image. Blocks on small reads."""
-        found = {}
-        for disk in machine.disks:
-            image = self._inventory.images.get(disk.image) if disk.image else None
-            if disk.kind == "disk" and image is not None:
-                below = backing_name(self._hypervisor.path(disk))
-                if Path(below).name == Path(image_file(image)).name:
-                    found[disk.id] = image.id
-        return found
+    # --- Migrating ---------------------------------------------------------------------------------
 
-    def _indexed(self, offer: Offer) -> dict[str, Path]:
-        """Indexes of the images that the machine stands on, as far as there are any. Blocks."""
-        used = {disk.image for disk in offer.machine.disks if disk.kind == "disk"}
-        found = {}
-        for image in offer.images:
-            pool = self._pools.get(image.pool)
-            if offer.running and image.id in used and image_index.exists(pool, image):
-                found[image.id] = pool.place(index_file(image.id))
-        return found
-
-    # --- Moving ------------------------------------------------------------------------------------
-
-    async def _tell(self, node: str, body: JsonObject) -> JsonObject:
-        if body["move"] in self._moves and (id := body.get("damaged")):
+    async def _serve_leaving(self, node: str, request: LeavingRequest) -> LeavingResponse:
+        if request.move in self._moves and (id := request.damaged):
             image = self._inventory.images.get(id)
-            self._moves[body["move"]] = VmError(
+            self._moves[request.move] = VmError(
                 f"the other node cannot read its image {image.name if image else id}",
-                why=str(body["why"]),
-                remedy="look at its disk; where no machine there stands on the image, delete it there "
+                why=request.why,
+                remedy="look at its disk; where no vm there stands on the image, delete it there "
                 "and import it again",
             )
-        return {"under_way": body["move"] in self._moves}
+        return LeavingResponse(under_way=request.move in self._moves)
 
-    async def _migrate(self, running: TaskContext) -> None:
+    async def _migrate(self, task: TaskContext, arguments: Migrate) -> None:
         move = new_id()
         self._moves[move] = None
         try:
-            arguments = running.task.arguments
-            node = Node(arguments["node"], arguments["node_name"])
+            node = Node(arguments.node, arguments.node_name)
             async with self._while_it_answers(node) as watching:
-                with promises.sharing(self._peers, move, running.task) as flow:
-                    result = await self._move(running, move, node, watching, flow)
+                with promises.sharing(self._peers, move, task.task.subject, arguments) as flow:
+                    result = await self._move(task, arguments, move, watching, flow)
         except BaseException as exc:
-            machine = self._inventory.machines.get(running.task.arguments["id"])
+            vm = self._inventory.machines.get(arguments.id)
             # Where the other node may have it, that is known when it has answered.
-            if machine is None or machine.move is None or machine.move.id != move:
-                metrics.MOVES.inc("cancelled" if running.cancelled else "failed")
+            if vm is None or vm.move is None or vm.move.id != move:
+                metrics.MOVES.inc("cancelled" if task.cancelled else "failed")
             if isinstance(exc, Exception) and (wrong := self._moves[move]):
                 raise wrong from exc
             raise
@@ -255,12 +291,12 @@ class MigrationSource:
         async def watch() -> None:
             nonlocal lost
             with watching:
-                until = trio.current_time() + LOST
+                until = trio.current_time() + PEER_TIMEOUT_SECONDS
                 while trio.current_time() < until:
-                    await trio.sleep(LOOK)
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
                     with trio.move_on_at(until), contextlib.suppress(NovaCronError):
-                        await self._peers.ask(node.id, "vm.leaving", {"move": ""})
-                        until = trio.current_time() + LOST
+                        await LEAVING.call(self._peers, node.id, LeavingRequest(move=""))
+                        until = trio.current_time() + PEER_TIMEOUT_SECONDS
                 lost = True
                 nursery.cancel_scope.cancel()
 
@@ -270,53 +306,70 @@ class MigrationSource:
             watching.cancel()
         if lost:
             raise VmError(
-                "the machine stays here",
-                why=f"there was no answer from {node.name} for {LOST:g} s",
-                remedy=f"look at {node.name} and the way to it, then try again",
+                "the VM stays on this node",
+                why=f"there was no response from {node.name} for {PEER_TIMEOUT_SECONDS:g} s",
+                remedy=f"check {node.name} and restore connectivity, then migrate again",
             )
 
     async def _move(
-        self, running: TaskContext, id: str, node: Node, watching: trio.CancelScope, flow: MoveFlow
+        self,
+        task: TaskContext,
+        arguments: Migrate,
+        id: str,
+        watching: trio.CancelScope,
+        flow: MoveFlow,
     ) -> JsonObject:
-        arguments = running.task.arguments
-        machine = self._inventory.machine(arguments["id"])
+        node = Node(arguments.node, arguments.node_name)
+        vm = self._inventory.machine(arguments.id)
+        check_here(vm)
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving")
-        stopped = machine.id not in self._power.guests
-        undo = {"id": machine.id, "move": move.model_dump()}
-        await running.undo_with("stay", **undo, stopped=stopped)
-        if arguments["offline"] and not stopped:
-            running.progress("waiting for the guest to shut down")
+        stopped = vm.id not in self._power.guests
+        await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
+        if arguments.offline and not stopped:
+            # The task may have waited long: no guest is shut down for a migration that is refused.
+            trial = await self._offer(vm, node, offline=True)
+            await self._send_offer(node, trial, dry_run=True)
+            task.progress("waiting for the guest to shut down")
             await self._power.stop(
-                machine, force=False, within=scaled_seconds(SHUT_DOWN, machine.memory_bytes)
+                vm, force=False, within=scaled_seconds(SHUTDOWN_SECONDS, vm.memory_bytes)
             )
             stopped = True
-            await running.undo_with("stay", **undo, stopped=stopped)
-        offer = await self._offer(machine, self._power.guests.get(machine.id), move.id)
-        asked = {"move": move.id, "id": machine.id}
-        more = {"node_name": self._node_name, "drained": arguments["drained"]}
-        answer, files = await self._offer_to(node, offer, more)
+            await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
+        offer = await self._offer(vm, node, offline=stopped)
+        offer = offer.model_copy(update={"move": move.id, "drained": arguments.drained})
+        accepted, files = await self._send_offer(node, offer)
         for image in offer.images:
-            if image.id in answer["missing"]:
-                running.progress(f"sending the image {image.name}")
+            if image.id in accepted.missing:
+                task.progress(f"sending the image {image.name}")
                 await send_image(self._peers, node.id, move.id, self._pools, image)
-        await send_kept(self._peers, node.id, move.id, self._pools, files, running)
-        running.progress(f"{node.name} prepares")
-        indexed = await trio.to_thread.run_sync(self._indexed, offer)
-        prepare = asked | {"images": list(indexed)}
-        answer = await self._peers.ask(node.id, "vm.prepare", prepare, within=PREPARE_SECONDS)
-        indexes = [indexed[id] for id in answer.get("images", ())]
-        guest = self._power.guests.get(machine.id)
+        await send_snapshots(self._peers, node.id, move.id, self._pools, files, task)
+        task.progress(f"{node.name} prepares")
+        indexed = await self._page_indexes(offer)
+        prepare = PrepareRequest(move=move.id, id=vm.id, images=tuple(indexed))
+        prepared = await PREPARE.call(
+            self._peers, node.id, prepare, timeout_seconds=PREPARE_SECONDS
+        )
+        indexes = [indexed[id] for id in prepared.images]
+        # This decides which files are deleted here afterwards.
+        shared = transfer.owned_pools(vm).intersection(prepared.shared)
+        if shared != set(offer.same_storage or ()):
+            raise VmConflictError(
+                f"cannot migrate {vm.name}",
+                why=f"{node.name} disagrees about which pools the two nodes share",
+                remedy="check the mounts and vm.shared_pools on both, then migrate again",
+            )
+        guest = self._power.guests.get(vm.id)
         if guest is None and not stopped:
-            raise VmError(f"{machine.name} ended before it could move")
+            raise VmError(f"{vm.name} stopped during its migration")
         if guest is None:
             # A QEMU without a running guest copies disks as well as one with.
-            guest = await self._power.open_disks(machine)
+            guest = await self._power.open_disks(vm)
         await guest.reached(START_DEADLINE)
-        move = move.model_copy(update={"shared": tuple(answer["shared"])})
-        mirrors = await self._mirrors(machine, guest, answer["changes_only"], move.shared)
-        terms = Terms(arguments["max_downtime"], arguments["limit_bps"])
-        result: JsonObject = {"id": machine.id, "name": machine.name, "node": node.name}
+        move = move.model_copy(update={"shared": tuple(sorted(shared))})
+        mirrors = await mirrors_of(self._hypervisor, guest, vm, prepared.changes_only, shared)
+        terms = Terms(arguments.max_downtime, arguments.limit_bps)
+        result: JsonObject = {"id": vm.id, "name": vm.name, "node": node.name}
         dial = partial(self._peers.open_stream, node.id, f"vm.disk.{move.id}")
         async with (
             mirroring.reaching(guest.directory, dial) as socket,
@@ -329,7 +382,7 @@ class MigrationSource:
                 nonlocal copied
                 metrics.BYTES.inc("disks", by=max(0, done - copied))
                 copied = done
-                running.progress("copying its disks", done, total, "bytes")
+                task.progress("copying its disks", done, total, "bytes")
 
             await mirroring.until_equal(guest, mirrors, tell)
             held = False
@@ -337,33 +390,46 @@ class MigrationSource:
             if stopped:
                 await mirroring.end(guest)
                 # The other node may start it at once, and a disk has one writer.
-                await self._power.stop(machine, force=True, within=0)
+                await self._power.stop(vm, force=True, within=0)
             else:
                 held = await live_layers.hold(guest)
-                memory = self._sending_memory(running, guest, node, move, terms, indexes, flow)
+                memory = self._sending_memory(task, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
-            # Where it may have the machine, only its answer counts.
+            # Where it may have the VM, only its response counts.
             watching.cancel()
             # On record before the other node may run it: not even this node's next run will.
-            await self._inventory.save(machine.model_copy(update={"move": move}))
+            await self._inventory.modify(vm.id, partial(_handed_over, offer, move))
             asked_at = trio.current_time()
-            answer = await self._peers.ask(node.id, "vm.take", asked | {"goes_on": held})
+            take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
+            taken = await TAKE.call(self._peers, node.id, take)
             if not stopped:
-                went_on = asked_at + answer.get("goes_on_after", trio.current_time() - asked_at)
+                went_on = asked_at + (taken.goes_on_after or trio.current_time() - asked_at)
                 still = went_on - guest.stopped_at if held else 0.0
                 result["downtime_seconds"] = round(still, 3)
                 result["memory_seconds"] = round(went_on - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)
-        result |= promises.outcome(running.task, flow)
-        await self._provisioner.remove_files(machine, move.shared)
-        await running.commit(Remove("machine", machine.id), result=result)
-        self._inventory.dropped(machine.id)
+        result |= promises.outcome(arguments.promise, flow)
+        await self._remove_copy(task, vm, move, result)
         return result
+
+    async def _remove_copy(self, task: TaskContext, vm: Vm, move: Move, result: JsonObject) -> None:
+        """The destination has the VM durably. Nothing may keep its record here, not even an absent pool."""
+        with trio.CancelScope(shield=True):
+            await self._power.stop(vm, force=True, within=0)
+            try:
+                copied = transfer.owned_pools(vm).difference(move.shared)
+                await self._pools.require_present(copied)
+                await self._provisioner.remove_files(vm, move.shared)
+            except (VmError, OSError) as exc:
+                text = "the old disks of a migrated VM remain; run `novacron pool check`: %s"
+                log.error(text, exc, extra={"vm": vm.name})
+            await task.commit(Remove("machine", vm.id), result=result)
+            self._inventory.dropped(vm.id)
 
     @contextlib.asynccontextmanager
     async def _sending_memory(
         self,
-        running: TaskContext,
+        task: TaskContext,
         guest: Guest,
         node: Node,
         move: Move,
@@ -384,11 +450,11 @@ class MigrationSource:
             text = f"sending its memory, round {rounds.number}"
             if rounds.slowed_percent > 1:
                 text += f", the guest slowed down by {rounds.slowed_percent} %"
-            running.progress(text, done, rounds.total_bytes, "bytes", speed)
+            task.progress(text, done, rounds.total_bytes, "bytes", speed)
 
         async def ask(read: int) -> int:
-            asked = {"move": move.id, "read": read}
-            return int((await self._peers.ask(node.id, "vm.found", asked))["read"])
+            request = FoundRequest(move=move.id, read=read)
+            return (await FOUND.call(self._peers, node.id, request)).read
 
         free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
         size = self._inventory.machine(guest.id).memory_bytes
@@ -411,52 +477,34 @@ class MigrationSource:
                 counts = passage.counts()
                 yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
 
-    async def _mirrors(
-        self,
-        machine: Vm,
-        guest: Guest,
-        changes_only: Sequence[str],
-        shared: Sequence[str],
-    ) -> list[Mirror]:
-        files = await live_layers.open_files(guest)
-        found = []
-        for disk in machine.disks:
-            if disk.kind == "disk" and disk.pool not in shared:
-                node = files.node(self._hypervisor.path(disk))
-                assert node is not None
-                found.append(Mirror(disk.name, node, disk.name in changes_only))
-        if machine.firmware == "uefi" and machine.pool not in shared:
-            found.append(Mirror("variables", "variables", changes_only=False))
-        return found
+    # --- After an interruption ---------------------------------------------------------------------
 
-    # --- Where it was broken off -------------------------------------------------------------------
-
-    async def _stay(self, id: str, move: dict[str, Any], stopped: bool) -> None:
-        """The machine goes on here, unless the other node may have it: that is asked for then."""
-        machine = self._inventory.machines.get(id)
-        if machine is None:
+    async def _stay(self, step: Stay) -> None:
+        """Resume the VM here. If the destination may have it, a task asks that node instead."""
+        vm = self._inventory.machines.get(step.id)
+        if vm is None:
             return
-        if machine.move is not None and machine.move.id == move["id"]:
-            arguments = {"id": id, "stopped": stopped}
-            await self._tasks.submit("vm.settle", machine.name, arguments, holds=[id], resumes=True)
+        if vm.move is not None and vm.move.state == "leaving":
+            # An offline migration has two of these steps.
+            if all(one.kind != Settle.KIND for one in self._tasks.active(step.id)):
+                settle = Settle(id=step.id, stopped=step.stopped)
+                await self._tasks.enqueue(settle, vm.name, holds=[step.id], resumes=True)
             return
-        with contextlib.suppress(NovaCronError):
-            # It gives up by itself as well.
-            with trio.move_on_after(ASK_AGAIN):
-                await self._peers.ask(move["node"], "vm.withdraw", {"move": move["id"], "id": id})
-        await self._go_on(machine, stopped=stopped)
+        # The destination gives up by itself as well.
+        with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
+            request = MigrationRef(move=step.move.id, id=step.id)
+            await WITHDRAW.call(self._peers, step.move.node, request)
+        await self._resume(vm, stopped=step.stopped)
 
-    async def _go_on(self, machine: Vm, *, stopped: bool) -> None:
+    async def _resume(self, vm: Vm, *, stopped: bool) -> None:
         if stopped:
             # It was started for its disks alone.
-            await self._power.stop(machine, force=True, within=0)
-            if machine.wanted == "running":
-                arguments = {"id": machine.id}
-                await self._tasks.submit(
-                    "vm.start", machine.name, arguments, holds=[machine.id], resumes=True
-                )
+            await self._power.stop(vm, force=True, within=0)
+            if self._inventory.machine(vm.id).wanted == "running":
+                start = Start(id=vm.id)
+                await self._tasks.enqueue(start, vm.name, holds=[vm.id], resumes=True)
             return
-        guest = self._power.guests.get(machine.id)
+        guest = self._power.guests.get(vm.id)
         if guest is None:
             return
         with contextlib.suppress(VmUnresponsiveError):
@@ -465,41 +513,50 @@ class MigrationSource:
             await mirroring.abandon(guest)
             await migration.forget(guest)
 
-    async def _settle(self, running: TaskContext) -> None:
-        """Ask the other node until it says whether it has the machine. Whoever cancels this says that it
-        never will: the machine goes on here."""
-        machine = self._inventory.machine(running.task.arguments["id"])
-        move = machine.move
-        assert move is not None
+    async def _settle(self, task: TaskContext, arguments: Settle) -> None:
+        """Ask the other node until it says whether it has the VM. Whoever cancels this says that it
+        never will: the VM goes on here."""
+        vm = self._inventory.machines.get(arguments.id)
+        move = vm.move if vm is not None else None
+        if vm is None or move is None or move.state != "leaving":
+            await task.commit()  # An earlier task has settled it.
+            return
         try:
-            taken = await self._ask_whether_taken(running, machine, move)
+            taken = await self._ask_whether_taken(task, vm, move)
         except trio.Cancelled:
-            if running.cancelled:
+            if task.cancelled:
                 metrics.MOVES.inc("cancelled")
                 with trio.CancelScope(shield=True):
-                    await self._have_back(running, machine)
+                    await self._take_back(arguments)
             raise
         metrics.MOVES.inc("done" if taken else "failed")
         if taken:
-            await self._provisioner.remove_files(machine, move.shared)
-            result = {"id": machine.id, "name": machine.name, "node": move.node_name}
-            await running.commit(Remove("machine", machine.id), result=result)
-            self._inventory.dropped(machine.id)
+            result = {"id": vm.id, "name": vm.name, "node": move.node_name}
+            await self._remove_copy(task, vm, move, result)
             return
-        await self._have_back(running, machine)
-        await running.commit(result={"id": machine.id, "name": machine.name, "node": ""})
+        await self._take_back(arguments)
+        await task.commit(result={"id": vm.id, "name": vm.name, "node": ""})
 
-    async def _ask_whether_taken(self, running: TaskContext, machine: Vm, move: Move) -> bool:
+    async def _ask_whether_taken(self, task: TaskContext, vm: Vm, move: Move) -> bool:
         since = time.strftime("%H:%M:%S")
-        asked = {"move": move.id, "id": machine.id}
+        request = MigrationRef(move=move.id, id=vm.id)
         while True:
-            running.progress(f"asking {move.node_name} since {since} whether it runs there")
+            task.progress(f"asking {move.node_name} since {since} whether it runs there")
             with contextlib.suppress(NovaCronError):
-                return bool((await self._peers.ask(move.node, "vm.withdraw", asked))["taken"])
-            await trio.sleep(ASK_AGAIN)
+                return (await WITHDRAW.call(self._peers, move.node, request)).taken
+            await trio.sleep(RETRY_SECONDS)
 
-    async def _have_back(self, running: TaskContext, machine: Vm) -> None:
-        machine = await self._inventory.save(machine.model_copy(update={"move": None}))
+    async def _take_back(self, arguments: Settle) -> None:
+        vm = await self._inventory.update(arguments.id, move=None)
         # Its QEMU may be gone by now, as after a restart of this host.
-        stopped = running.task.arguments["stopped"] or machine.id not in self._power.guests
-        await self._go_on(machine, stopped=stopped)
+        stopped = arguments.stopped or vm.id not in self._power.guests
+        await self._resume(vm, stopped=stopped)
+
+
+def _handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:
+    """Raises VmConflictError: a forced stop overtook the migration, and the destination would undo it."""
+    if vm.wanted != offer.machine.wanted:
+        raise VmConflictError(
+            f"{vm.name} was stopped during its migration", remedy="migrate it again"
+        )
+    return vm.model_copy(update={"move": move})

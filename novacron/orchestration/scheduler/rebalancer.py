@@ -220,7 +220,7 @@ class Rebalancer:
         self, source: str, move: MigrateVm, principal: Principal | None
     ) -> JsonObject:
         if principal is None or source == self._neighbours.own.id:
-            cost = await self._migration.foresee(move)
+            cost = await self._migration.dry_run(move)
         else:
             node = self._neighbours.find(source)
             cost = await self._forwarder.ask(node, "vm.migrate.plan", move, principal)

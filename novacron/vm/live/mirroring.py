@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import trio
@@ -19,6 +19,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.live.live_layers import LOOK, SLOW
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
+from novacron.vm.storage import nbd
 
 SOCKET = "nbd"
 """In the directory of the guest that waits."""
@@ -52,6 +53,19 @@ async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] =
         # No disk can have this name.
         one = {"type": "nbd", "id": f"image-{number}", "node-name": node, "name": f"image/{number}"}
         await guest.execute("block-export-add", one, within=SLOW)
+
+
+async def flush_exports(guest: Guest, names: Iterable[str]) -> None:
+    """Make what was written to these exports durable. Raises VmError."""
+    for name in names:
+        try:
+            async with await connect(guest.directory / SOCKET) as stream:
+                await (await nbd.Export.open(stream, name)).flush()
+        except (OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
+            raise VmError(
+                f"cannot flush the disk {name} of {guest.name}",
+                why=str(exc) or "QEMU does not respond",
+            ) from exc
 
 
 async def close_exports(guest: Guest) -> None:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.requests import CreateVm, MigrateVm, OfVm, StopVm
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.hosts import MIB, create, ended, failure, until
@@ -64,21 +63,21 @@ async def test_a_failed_probe_is_reported_and_the_receiving_qemu_is_checked(host
     ):
         await create(a, "web", cpu_model="max")
         wanted = MigrateVm(vm="web", to="b")
-        assert "no KVM" in str(await a.migration.foresee(wanted, patient=False))
+        assert "no KVM" in str(await a.migration.dry_run(wanted, patient=False))
         assert "movbe" in str(await failure(a, await a.migration.migrate(wanted, "test")))
         assert await runs(a)
 
 
-async def test_the_offer_of_an_earlier_release_is_checked_by_its_filtered_features(
-    hosts, monkeypatch
-):
-    to_wire, changes = Offer.to_wire, {}
-
-    def earlier(offer):
-        return {key: value for key, value in to_wire(offer).items() if key != "cpu"} | changes
-
-    monkeypatch.setattr(Offer, "to_wire", earlier)
+async def test_the_offer_of_an_earlier_release_is_checked_by_its_filtered_features(hosts):
+    changes = {}
     async with hosts[0].running(accelerator="tcg") as a, hosts[1].running(accelerator="tcg") as b:
+        serve = hosts[1].peers.methods["vm.offer"]
+
+        async def earlier(node, body):
+            del body["cpu"]
+            return await serve(node, body | changes)
+
+        hosts[1].peers.answer("vm.offer", earlier)
         await create(a, "web", cpu_model="Skylake-Client")
         # Emulation lacks some of what this model has. As if it ran on a host that has it all:
         changes["lacking"] = []

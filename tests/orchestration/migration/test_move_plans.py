@@ -20,7 +20,7 @@ async def test_a_busy_guest_is_measured(hosts):
         await shell(
             a, "memory fill 32; memory dirty 2000; dd if=/dev/urandom of=/mnt/x bs=1M count=8; sync"
         )
-        plan = await a.migration.foresee(MigrateVm(vm="web", to="b"))
+        plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert plan["fits"]
         assert [check["part"] for check in plan["checks"]] == [
             "node",
@@ -35,7 +35,7 @@ async def test_a_busy_guest_is_measured(hosts):
         assert plan["link_bytes_per_second"] > plan["written_bytes_per_second"]
         assert 0 < plan["seconds_low"] < plan["seconds"]
         assert plan["downtime_seconds"] > 0
-        slow = await a.migration.foresee(MigrateVm(vm="web", to="b", limit_bps=MIB // 16))
+        slow = await a.migration.dry_run(MigrateVm(vm="web", to="b", limit_bps=MIB // 16))
         assert slow["seconds"] is None
 
 
@@ -44,7 +44,7 @@ async def test_everything_that_does_not_fit_is_named_at_once(hosts):
         await create(a, "web")
         b.admission.memory_limit = 32 * MIB
         await b.admission.cordon("new disks")
-        plan = await a.migration.foresee(MigrateVm(vm="web", to="b"))
+        plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert not plan["fits"]
         assert wrong(plan).keys() == {"node", "memory"}
         assert "new disks" in wrong(plan)["node"]["why"]
@@ -57,9 +57,9 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
         await create(a, "db")
         b.admission.memory_limit = a.admission.memory_limit = 64 * MIB
         await create(b, "own")
-        plan = await a.migration.foresee(MigrateVm(vm="db", to="b", offline=True))
+        plan = await a.migration.dry_run(MigrateVm(vm="db", to="b", offline=True))
         assert wrong(plan).keys() == {"memory"}
-        assert (await a.migration.foresee(MigrateVm(vm="web", to="b")))["fits"]
+        assert (await a.migration.dry_run(MigrateVm(vm="web", to="b")))["fits"]
         with pytest.raises(VmConflictError, match="web cannot be on b in"):
             await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=0.1), "test")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=3600), "test")

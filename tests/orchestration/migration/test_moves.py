@@ -132,22 +132,6 @@ async def test_what_lies_in_a_pool_that_both_mount_stays_there(hosts, tmp_path):
         assert sorted(path.name for path in tmp_path.glob("machines/*/*")) == files
 
 
-@pytest.mark.parametrize("shared", [(("team",), ()), ((), ("team",)), ((), ())])
-async def test_a_vm_is_not_copied_onto_its_own_files(hosts, tmp_path, shared):
-    """Both nodes mount the pool, and not both say so."""
-    for host, declared in zip(hosts, shared, strict=True):
-        host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": declared}
-    async with hosts[0].running() as a, hosts[1].running() as b:
-        await create(a, "web", pool="team")
-        files = {path: path.stat().st_ino for path in tmp_path.glob("machines/*/*")}
-        with pytest.raises(VmError, match="already holds files of web"):
-            await move(a, "b")
-        assert files
-        assert {path: path.stat().st_ino for path in tmp_path.glob("machines/*/*")} == files
-        assert await runs(a)
-        assert not b.inventory.machines
-
-
 async def test_a_paused_machine_stays_paused(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
@@ -219,7 +203,7 @@ async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running
 @pytest.mark.parametrize("method", ["vm.offer", "vm.prepare", "vm.take"])
 @pytest.mark.parametrize("lost", ["request", "answer"])
 async def test_a_line_that_breaks_leaves_one_that_runs(hosts, monkeypatch, method, lost):
-    monkeypatch.setattr(destination, "ALONE", 1.0)
+    monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
     board = hosts[0].peers.board
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
@@ -267,7 +251,7 @@ async def test_a_node_that_is_gone_for_good_is_not_waited_for(hosts):
 
 @pytest.mark.slow
 async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
-    monkeypatch.setattr(source, "SHUT_DOWN", 0.5)
+    monkeypatch.setattr(source, "SHUTDOWN_SECONDS", 0.5)
     async with hosts[0].running() as a, hosts[1].running():
         await create(a, "web")
         error = await failure(
@@ -282,7 +266,7 @@ async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
 @pytest.mark.parametrize("method", ["vm.prepare", "vm.take"])
 @pytest.mark.parametrize("lost", ["request", "answer"])
 async def test_a_node_that_dies_leaves_one_that_runs(hosts, monkeypatch, dies, method, lost):
-    monkeypatch.setattr(destination, "ALONE", 1.0)
+    monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
     board = hosts[0].peers.board
     number = 0 if dies == "source" else 1
     async with contextlib.AsyncExitStack() as stack:

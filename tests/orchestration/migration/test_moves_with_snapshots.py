@@ -94,7 +94,7 @@ async def test_what_stands_on_an_image_brings_it_or_finds_it(hosts, tmp_path, kn
         larger = ResizeDisk(vm="web", disk="root", size_bytes=12 * MIB)
         await ended(a, await a.machines.resize_disk(larger, "test"))
         await take(a, "second")
-        plan = await a.migration.foresee(MigrateVm(vm="web", to="b"))
+        plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert (plan["image_bytes"] == 0) == known
         await move(a, "b")
         assert [one.name for one in b.inventory.images.values()] == ["other" if known else "debian"]
@@ -115,7 +115,7 @@ async def test_an_older_node_is_not_given_what_it_would_lose(hosts, monkeypatch)
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", start=False)
         await take(a, "first")
-        answer = b.arrivals._take_offer
+        answer = hosts[1].peers.methods["vm.offer"]
 
         async def older(node, body):
             return {"missing": (await answer(node, body))["missing"]}

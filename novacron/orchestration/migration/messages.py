@@ -1,0 +1,91 @@
+"""The calls between the two nodes of a migration. ``move`` is the migration's id, ``id`` the VM's."""
+
+from __future__ import annotations
+
+from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+
+
+class Refusal(PeerMessage):
+    code: str = ""
+    what: str = ""
+    why: str = ""
+    remedy: str = ""
+
+
+class CheckResult(PeerMessage):
+    part: str
+    text: str
+    error: Refusal | None = None
+
+
+class OfferResponse(PeerMessage):
+    checks: tuple[CheckResult, ...] = ()
+    disk_bytes: int = 0
+    missing: tuple[str, ...] = ()
+    """Ids of the images to send."""
+    files: tuple[tuple[str, str], ...] | None = None
+    """Pool and name of the snapshot files to send. None: the release cannot take snapshots."""
+
+
+class MigrationRef(PeerMessage):
+    move: str
+    id: str
+
+
+class PrepareRequest(MigrationRef):
+    images: tuple[str, ...] = ()
+    """Ids of the images for which the source has a page index."""
+
+
+class PrepareResponse(PeerMessage):
+    changes_only: tuple[str, ...]
+    """Names of the disks whose backing file the destination has."""
+    shared: tuple[str, ...]
+    """The source's pools in which the files stay."""
+    images: tuple[str, ...] = ()
+    """Those of the request that the destination can read pages from."""
+
+
+class TakeRequest(MigrationRef):
+    goes_on: bool = False
+    """Whether the guest was running, rather than paused or stopped."""
+
+
+class TakeResponse(PeerMessage):
+    goes_on_after: float = 0.0
+    """Seconds from the request until the guest resumed."""
+
+
+class FoundRequest(PeerMessage):
+    move: str
+    read: int
+
+
+class FoundResponse(PeerMessage):
+    read: int
+    """Pages that were read from images."""
+
+
+class WithdrawResponse(PeerMessage):
+    taken: bool
+    """False: the destination has not taken the VM over, and never will."""
+
+
+class LeavingRequest(PeerMessage):
+    move: str
+    damaged: str = ""
+    """Id of an image that the destination cannot read."""
+    why: str = ""
+
+
+class LeavingResponse(PeerMessage):
+    under_way: bool
+
+
+OFFER = PeerCall("vm.offer", Offer, OfferResponse)
+PREPARE = PeerCall("vm.prepare", PrepareRequest, PrepareResponse)
+TAKE = PeerCall("vm.take", TakeRequest, TakeResponse)
+FOUND = PeerCall("vm.found", FoundRequest, FoundResponse)
+WITHDRAW = PeerCall("vm.withdraw", MigrationRef, WithdrawResponse)
+LEAVING = PeerCall("vm.leaving", LeavingRequest, LeavingResponse)

@@ -1,0 +1,55 @@
+"""The block devices that a migration mirrors: the disks and state files outside shared pools."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from novacron.vm.errors import VmConflictError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import live_layers
+from novacron.vm.live.mirroring import Mirror
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Disk, Image, Vm
+from novacron.vm.storage.images import image_file
+from novacron.vm.storage.pools import Pools
+
+
+def _disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
+    return [disk for disk in vm.disks if disk.kind == "disk" and disk.pool not in shared]
+
+
+def _state_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
+    return ["variables"] if vm.firmware == "uefi" and vm.pool not in shared else []
+
+
+def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
+    """For the destination: the name of each NBD export, with QEMU's node."""
+    disks = {disk.name: f"disk-{disk.name}" for disk in _disks(vm, shared)}
+    return disks | {node: node for node in _state_nodes(vm, shared)}
+
+
+async def mirrors_of(
+    hypervisor: Hypervisor,
+    guest: Guest,
+    vm: Vm,
+    changes_only: Collection[str],
+    shared: Collection[str],
+) -> list[Mirror]:
+    """For the source. Raises VmConflictError: QEMU does not write to the recorded overlay of a disk."""
+    files = await live_layers.open_files(guest)
+    found = []
+    for disk in _disks(vm, shared):
+        node = files.node(hypervisor.path(disk))
+        if node is None:
+            raise VmConflictError(
+                f"cannot migrate {vm.name}",
+                why=f"its QEMU does not have the disk {disk.name} open",
+                remedy="restart it, or migrate it with --offline",
+            )
+        found.append(Mirror(disk.name, node, disk.name in changes_only))
+    return found + [Mirror(node, node, changes_only=False) for node in _state_nodes(vm, shared)]
+
+
+def image_node(pools: Pools, files: live_layers.OpenFiles, image: Image) -> str | None:
+    """QEMU's node for *image*; None: it is not open."""
+    return files.node(pools.get(image.pool).place(image_file(image)))

@@ -1,0 +1,43 @@
+"""The migrations in which this node took a VM over.
+
+A source that missed the response asks later, and resumes its own copy if it hears no. The VM's record cannot
+answer that: the VM may have migrated on, failed over or been deleted in between.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.vm.spec import Stored
+
+KIND: Final = "migration_receipt"
+MAX_RECEIPTS: Final = 2000
+"""The oldest are removed beyond this number."""
+
+
+class _Receipt(Stored):
+    move: str
+    at: float
+
+
+class Receipts:
+    def __init__(self, records: HostRecords) -> None:
+        self._records = records
+
+    async def _load(self) -> list[_Receipt]:
+        return [_Receipt.model_validate_json(body) for body in await self._records.load(KIND)]
+
+    async def has(self, move: str) -> bool:
+        return any(receipt.move == move for receipt in await self._load())
+
+    async def store(self, move: str, *changes: Change) -> None:
+        """Store the receipt in one transaction with *changes*."""
+        receipt = _Receipt(move=move, at=time.time())
+        await self._records.apply(*changes, Put(KIND, move, None, receipt.model_dump_json()))
+
+    async def prune(self) -> None:
+        surplus = sorted(await self._load(), key=lambda receipt: receipt.at)[:-MAX_RECEIPTS]
+        if surplus:
+            await self._records.apply(*(Remove(KIND, receipt.move) for receipt in surplus))

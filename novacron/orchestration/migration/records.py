@@ -1,0 +1,65 @@
+"""The stored tasks and undo steps of migrations. ``id`` is the VM's."""
+
+from __future__ import annotations
+
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.vm.spec import Move, Stored
+
+
+class Promise(Stored):
+    """What the operator was told about a migration with a deadline or a minimum rate."""
+
+    deadline_at: float | None = None
+    floor_bps: int = 0
+    promised: bool = False
+    seconds_low: float | None = None
+    seconds_high: float | None = None
+    wire_bytes: int = 0
+
+
+class Migrate(TaskArguments):
+    KIND = "vm.migrate"
+    id: str
+    node: str
+    node_name: str
+    drained: bool = False
+    max_downtime: float
+    limit_bps: int = 0
+    offline: bool = False
+    promise: Promise | None = None
+
+
+class Stay(UndoStep):
+    KIND = "stay"
+    id: str
+    move: Move
+    stopped: bool
+    """Whether a QEMU of the VM, if there is one, was started for its disks alone."""
+
+
+class Settle(TaskArguments):
+    KIND = "vm.settle"
+    id: str
+    stopped: bool
+
+
+class Arrive(TaskArguments):
+    KIND = "vm.arrive"
+    id: str
+    move: str
+
+
+class EndArrival(UndoStep):
+    KIND = "end_arrival"
+    id: str
+    move: str
+    running: bool
+    claims: bool = False
+    """Whether the arrival marks the directories that it creates. Earlier releases did not."""
+
+
+class Start(TaskArguments):
+    """The power commands' task, for a VM that an interrupted migration left stopped."""
+
+    KIND = "vm.start"
+    id: str

@@ -1,0 +1,111 @@
+"""Finds out which pools of a VM the destination mounts too."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.migration.files import send_bytes
+from novacron.orchestration.migration.messages import OFFER, WITHDRAW, MigrationRef
+from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.pools.sharing import PoolSharing
+from novacron.units import MIB
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.spec import Vm, new_id
+from novacron.vm.storage import probes, transfer, volumes
+from novacron.vm.storage.pools import LOCAL, Pool, Pools
+from novacron.vm.storage.transfer import SnapshotFile
+
+WITHDRAW_TIMEOUT_SECONDS = 10.0
+
+
+def not_the_same_pool(pool: str) -> VmUnavailableError:
+    return VmUnavailableError(
+        f"the pool {pool} is different storage on the two nodes",
+        why="both list it in vm.shared_pools, but the destination does not see the source's files",
+        remedy="mount the same directory on both, or remove it from vm.shared_pools to copy the VM",
+        key="vm.shared_pools",
+    )
+
+
+class SharedStorage:
+    def __init__(self, pools: Pools, peers: Peers, sharing: PoolSharing) -> None:
+        self._pools = pools
+        self._peers = peers
+        self._sharing = sharing
+
+    async def describe(self, offer: Offer, node: Node) -> Offer:
+        """*offer* with the pools that *node* is proven to share.
+
+        Raises VmError: a pool is absent on either node, or *node* would damage the VM's files.
+        """
+        pools = [self._pools.get(name) for name in sorted(transfer.owned_pools(offer.machine))]
+        same: dict[str, str] = {}
+        try:
+            for pool in pools:
+                if names := await self._probe(node, pool):
+                    same[pool.name] = pool.name if pool.name in names else names[0]
+        except UnknownRequestError:
+            same = {
+                pool.name: pool.name
+                for pool in pools
+                if pool.name != LOCAL and await self._probe_earlier_release(node, pool)
+            }
+            return offer.model_copy(update={"shared": tuple(same), "same_storage": same})
+        declared = tuple(pool.name for pool in pools if pool.shared)
+        return offer.model_copy(update={"shared": declared, "same_storage": same})
+
+    async def _probe(self, node: Node, pool: Pool) -> tuple[str, ...]:
+        try:
+            return await self._sharing.probe(node.id, pool.name)
+        except UnknownRequestError:
+            raise
+        except VmUnavailableError:
+            # A pool that is too full for a probe must still be evacuated. Were it shared after all, the
+            # destination would find the VM's files there, and refuse.
+            if pool.name != LOCAL:
+                raise
+            await self._pools.require_present([LOCAL])
+            return ()
+
+    async def _probe_earlier_release(self, node: Node, pool: Pool) -> bool:
+        """Whether a node without pool probes shares *pool*.
+
+        Such a node goes by names. If it mounts the pool without listing it as shared, it fails to create the
+        disks and its rollback deletes the source's. So it is first sent one file of an empty stand-in VM:
+        that shows up in *pool* exactly if both have the same storage.
+        """
+        vm = Vm(name=f"pool-probe-{secrets.token_hex(4)}", memory_bytes=MIB, pool=pool.name)
+        content = vm.id.encode()
+        name = f"{volumes.directory_of(vm.id)}/{vm.id}.probe"
+        file = SnapshotFile(pool=pool.name, file=name, size_bytes=len(content))
+        offer = Offer(move=new_id(), machine=vm, next=vm.hardware(), files=(file,))
+        as_shared = offer.model_copy(update={"shared": (pool.name,), "dry_run": True})
+        # It asks for no file of a pool that it lists as shared.
+        listed_there = (await OFFER.call(self._peers, node.id, as_shared)).files == ()
+        try:
+            await OFFER.call(self._peers, node.id, offer)
+            await send_bytes(self._peers, node.id, offer.move, file, content)
+            # Creating a file in that directory drops what an NFS client has cached of it.
+            async with probes.placed(self._pools, pool):
+                same = await transfer.is_staged(self._pools, pool, name)
+        finally:
+            with (
+                trio.move_on_after(WITHDRAW_TIMEOUT_SECONDS, shield=True),
+                contextlib.suppress(NovaCronError),  # It gives up by itself as well.
+            ):
+                await WITHDRAW.call(self._peers, node.id, MigrationRef(move=offer.move, id=vm.id))
+        if same and not listed_there:
+            raise VmConflictError(
+                f"{node.name} mounts the pool {pool.name} without listing it as shared",
+                why="its release would copy the VM's disks onto themselves, and then delete them",
+                remedy=f"add {pool.name} to vm.shared_pools on {node.name}, or upgrade that node",
+                key="vm.shared_pools",
+            )
+        if listed_there and pool.shared and not same:
+            raise not_the_same_pool(pool.name)
+        return same

@@ -1,0 +1,128 @@
+"""Whatever the configurations say, a migration copies a pool's files exactly if the nodes do not share it."""
+
+import pytest
+
+from novacron.orchestration.migration import messages
+from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.requests import DeleteVm, MigrateVm, StopVm
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.spec import Vm
+from novacron.vm.storage import transfer
+from tests.orchestration.hosts import MIB, create, ended, failure, until
+from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
+
+
+def mount(host, name, directory, *, declared):
+    directory.mkdir(exist_ok=True)
+    host.vm |= {"pools": {name: str(directory)}, "shared_pools": (name,) if declared else ()}
+
+
+def inodes(directory):
+    found = {path.name: path.stat().st_ino for path in directory.glob("machines/*/*")}
+    assert found
+    return found
+
+
+def without_probes(host):
+    """Like earlier releases, it goes by the names in vm.shared_pools."""
+    del host.peers.methods["pool.probe"]
+    serve = host.peers.methods["vm.offer"]
+    host.peers.answer("vm.offer", lambda node, body: serve(node, body | {"same_storage": None}))
+
+
+@pytest.mark.parametrize(("name", "declared"), [("team", True), ("nfs", False)])
+async def test_files_stay_in_a_pool_that_is_not_declared_on_both(hosts, tmp_path, name, declared):
+    mount(hosts[0], "team", tmp_path, declared=declared)
+    mount(hosts[1], name, tmp_path, declared=False)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", pool="team")
+        before = inodes(tmp_path)
+        await move(a, "b")
+        assert inodes(tmp_path) == before
+        assert b.inventory.machine("web").disks[0].pool == name
+        assert await runs(b)
+
+
+@pytest.mark.parametrize("probes", [True, False])
+async def test_two_directories_of_one_name_are_not_shared(hosts, tmp_path, probes):
+    for host in hosts:
+        mount(host, "team", tmp_path / host.peers.name, declared=True)
+    async with hosts[0].running() as a, hosts[1].running():
+        if not probes:
+            without_probes(hosts[1])
+        await create(a, "web", pool="team", start=False)
+        with pytest.raises(VmUnavailableError):
+            await move(a, "b")
+
+
+async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared(hosts, tmp_path):
+    mount(hosts[0], "team", tmp_path, declared=True)
+    mount(hosts[1], "team", tmp_path, declared=False)
+    async with hosts[0].running() as a, hosts[1].running():
+        without_probes(hosts[1])
+        await create(a, "web", pool="team", start=False)
+        with pytest.raises(VmConflictError, match="without listing it as shared"):
+            await a.migration.dry_run(MigrateVm(vm="web", to="b"))
+        assert not list((tmp_path / "incoming").iterdir())
+
+
+async def test_a_rollback_removes_only_the_directory_that_its_arrival_created(hosts):
+    async with hosts[0].running() as a:
+        vm, pool = await create(a, "web", start=False), a.pools.get("local")
+        before = inodes(pool.path)
+        with pytest.raises(VmConflictError):
+            await transfer.claim(a.pools, pool, vm, "1")
+        await transfer.remove_claimed(a.pools, pool, vm.id, "1")
+        assert inodes(pool.path) == before
+        other = Vm(name="db", memory_bytes=MIB)
+        await transfer.claim(a.pools, pool, other, "2")
+        await transfer.remove_claimed(a.pools, pool, other.id, "2")
+        assert [path.name for path in pool.machines.iterdir()] == [vm.id]
+
+
+async def test_a_source_learns_of_the_takeover_after_the_vm_was_deleted(hosts):
+    board = hosts[0].peers.board
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+        board.cut = ("vm.take", "answer")
+        await failure(a, task)
+        await ended(b, await b.machines.delete(DeleteVm(vm="web", force=True), "test"))
+        board.mend()
+        await until(lambda: not a.tasks.list("active"), "the settlement")
+        assert nothing_is_left(a)
+
+
+async def test_a_forced_stop_during_a_migration_leaves_one_stopped_vm(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        task = await a.migration.migrate(MigrateVm(vm="web", to="b", limit_bps=1000), "test")
+        await until(lambda: b.power.guests, "the receiving QEMU")
+        await ended(a, await a.machines.stop(StopVm(vm="web", force=True), "test"))
+        await a.tasks.ended(task.id)
+        await until(lambda: nothing_is_left(b), "the rollback")
+        vm = a.inventory.machine("web")
+        assert (vm.wanted, vm.move, a.power.guests) == ("stopped", None, {})
+
+
+@pytest.mark.parametrize(
+    ("message", "fields"),
+    [
+        (Offer, "move machine next used_bytes images stands_on accelerator memory_bytes lacking"),
+        (Offer, "running shared files above try report node_name drained"),
+        (transfer.SnapshotFile, "pool file size_bytes below image"),
+        (messages.OfferResponse, "checks disk_bytes missing files"),
+        (messages.CheckResult, "part text error"),
+        (messages.PrepareRequest, "move id images"),
+        (messages.PrepareResponse, "changes_only shared images"),
+        (messages.TakeRequest, "move id goes_on"),
+        (messages.TakeResponse, "goes_on_after"),
+        (messages.FoundRequest, "move read"),
+        (messages.WithdrawResponse, "taken"),
+        (messages.LeavingRequest, "move damaged why"),
+        (messages.LeavingResponse, "under_way"),
+    ],
+)
+def test_messages_keep_the_fields_that_earlier_releases_use(message, fields):
+    names = {field.alias or name for name, field in message.model_fields.items()}
+    assert set(fields.split()) <= names
