@@ -129,13 +129,14 @@ class Swarm:
             peers,
             replica_store,
             parts.replication_status,
+            parts.trash_store,
         )
         self.replicas = Replicas(
             parts.pools,
             parts.inventory,
             parts.tasks,
             parts.provisioner,
-            parts.machines,
+            parts.admission,
             replica_store,
         )
         hosted = HostedMachines(
@@ -147,7 +148,6 @@ class Swarm:
             parts.admission,
             parts.hypervisor,
             parts.power,
-            parts.provisioner,
             parts.machines,
             parts.fence,
             self.host,

@@ -4,6 +4,7 @@ waiting."""
 from __future__ import annotations
 
 import json
+import shutil
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -137,7 +138,8 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         assert state(second.parts, "web")["taken_from"] == "a"
         await until(lambda: holder.process("db"), "a start from the replica")
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
-        assert content(holder.parts.hypervisor.path(db.disks[0]))[0] == 1
+        [promoted, *_] = holder.parts.inventory.machine(db.id).disks
+        assert content(holder.parts.hypervisor.path(promoted))[0] == 1
         assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
 
         # The first node, back with what it had on record, leaves it there.
@@ -151,8 +153,8 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         await until(lambda: not lost.parts.inventory.machines, "the end of the old record")
         assert second.runs()
         assert db.id not in lost.parts.power.guests | lost.parts.power.last_exit
-        [stale] = lost.host.root.glob("vm/pool/**/root.qcow2")
-        assert ("superseded" in stale.parts, content(stale)[0]) == (True, 2)
+        [stale] = lost.host.root.glob("vm/pool/**/root*.qcow2")
+        assert ("trash" in stale.parts, content(stale)[0]) == (True, 2)
         await holder.parts.machines.delete(DeleteVm(vm="db", force=True), "test")
         await until(lambda: not holder.parts.machines.has("db"), "its deletion")
 
@@ -191,3 +193,20 @@ async def test_machines_that_are_lost_together_still_keep_away_from_each_other(h
             await hosted.drop(machine.id)
         ranks = await hosted.ranks(described, ())
         assert ranks == {"web": 0, "db": "web is there, and keeps away from db"}
+
+
+async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts, tmp_path):
+    for host in hosts:
+        (tmp_path / host.peers.name).mkdir()
+        host.vm |= {"pools": {"team": str(tmp_path / host.peers.name)}, "shared_pools": ("team",)}
+    async with hosts[0].running() as a:
+        vm = await create(a, "web", pool="team", on_node_loss="restart", start=False)
+        described = a.swarm.failover._hosted.description(vm.id)
+    del hosts[0].peers.board.nodes["a"]
+    async with hosts[1].running() as b:
+        await b.pools.accept(b.pools.get("team"))
+        # An old copy of the VM's files, which would start.
+        shutil.copytree(tmp_path / "a/machines", tmp_path / "b/machines", dirs_exist_ok=True)
+        with pytest.raises(VmUnavailableError, match="another identity"):
+            await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+        assert not b.inventory.machines

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from novacron.orchestration.replication import blocks, files, service
+from novacron.orchestration.replication import blocks, service
 from novacron.orchestration.requests import (
     AddDisk,
     CloneReplica,
@@ -24,7 +24,7 @@ from novacron.orchestration.requests import (
 )
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import written
-from novacron.vm.storage import volumes
+from novacron.vm.storage import replica_files, volumes
 from tests.orchestration.hosts import MIB, Host, bring, create, ended, state, until
 from tests.orchestration.replicas import content, hurry, next_round, write
 
@@ -51,7 +51,7 @@ async def replica(parts):
     async with replica_store.held(last.machine) as (machine, _):
         pool = parts.pools.get("local")
         return {
-            disk.name: content(pool.place(files.whole_file(machine.id, disk)))
+            disk.name: content(pool.place(replica_files.whole_file(machine.id, disk)))
             for disk in written(machine)
         }
 
@@ -257,17 +257,13 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, m
         assert (await next_round(a))["sent_bytes"] == MIB
 
 
-async def test_superseded_disks_can_be_read_until_their_time_is_over(host, monkeypatch):
-    async with host.running() as parts:
-        await create(parts, "db", start=False)
-        await do(parts, parts.machines.snapshot, TakeSnapshot(vm="db", name="one"))
-        machine = parts.inventory.machine("db")
-        [place] = await files.set_aside(parts.pools, machine)
-        await files.remove_superseded(parts.pools)
-        assert content(place / machine.disks[0].file) == bytes(MIB)
-        monkeypatch.setattr(files, "KEPT_DAYS", -1)
-        await files.remove_superseded(parts.pools)
-        assert not place.exists()
+async def test_no_replica_is_kept_in_a_pool_that_both_nodes_mount(hosts, tmp_path):
+    pools = {"team": str(tmp_path)}
+    async with hosts[0].running(pools=pools) as a, hosts[1].running(pools=pools) as b:
+        await create(a, "db", start=False, pool="team", **HOURLY)
+        await next_round(a)
+        assert await replica(b) == disks(a)
+        assert not list(tmp_path.glob("replicas/*"))
 
 
 async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):

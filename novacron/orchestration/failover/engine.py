@@ -114,7 +114,7 @@ class Failover:
         if not self.holds() or id not in self._owned:
             raise VmUnavailableError(
                 f"{name} may run on another node by now",
-                why="this node does not reach the state that the cluster shares"
+                why="this node cannot reach a quorum"
                 if id in self._owned or self._doubt
                 else "another node has taken it, or is about to",
                 remedy="`novacron cluster status` says who keeps that state; `novacron vm list` shows where "
@@ -125,8 +125,8 @@ class Failover:
     def exposed(self, id: str) -> str:
         """Why no other node would take the machine now; empty: one would."""
         if id not in self._owned:
-            return "a task works on it, or it was started before it was to, and has to be restarted"
-        return "" if self.holds() else "this node does not reach the state that the cluster shares"
+            return "a task works on it; otherwise restart it to enable fail-over"
+        return "" if self.holds() else "this node cannot reach a quorum"
 
     async def settled(self, id: str) -> None:
         """Return once it is known whether the machine is this node's."""
@@ -150,7 +150,7 @@ class Failover:
             return
         raise VmUnavailableError(
             f"{name} is changed on this node alone, and another that takes it over has it as it was",
-            why="this node does not reach the state that the cluster shares",
+            why="this node cannot reach a quorum",
             remedy=f"when `novacron cluster status` names a leader again, see `novacron vm show {name}`",
         )
 
@@ -237,7 +237,7 @@ class Failover:
                 await trio.sleep_until(began + pause)
 
     def changed(self) -> None:
-        """A machine of this node is another one."""
+        """A local VM changed."""
         self._wanted.set()
 
     async def _tend_always(self) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 import trio
+from pydantic import Field, ValidationError
 
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords
@@ -20,17 +21,18 @@ from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.scheduler.candidates import fleet, host_of, host_of_neighbour, need_of
 from novacron.orchestration.tasks.queue import Tasks
-from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.service import Machines
 from novacron.orchestration.vms.survival import obstacle
 from novacron.placement.hosts import disk
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Image, Stored, Taken, Vm
+from novacron.vm.storage import transfer
 from novacron.vm.storage.pools import Pools
+from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
 log = logging.getLogger("novacron.failover")
 
@@ -38,9 +40,9 @@ POWER: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
 """Tasks that change nothing of what a machine is."""
 GONE: Final = 5.0
 """Seconds that a killed process is waited for."""
-STANDS_STILL: Final = (
-    "this node does not reach the state that the cluster shares, and another may run it by now"
-)
+STANDS_STILL: Final = "this node cannot reach a quorum, and another may run the VM by now"
+NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
+"""A host label that no host has. Releases without spec versions refuse a VM that requires it."""
 
 
 class _Description(Stored):
@@ -50,6 +52,30 @@ class _Description(Stored):
     images: tuple[Image, ...] = ()
     holder: str = ""
     """Id of the node that has its replica. Others may have older ones."""
+    pool_ids: dict[str, str] = Field(default_factory=dict)
+    """The identity of each shared pool that holds its files. Earlier releases state none."""
+
+    def encode(self) -> bytes:
+        vm = self.machine
+        if required_version(vm) > FIRST_SPEC_VERSION:
+            vm = vm.model_copy(update={"where": vm.where | {NEWER_SPEC_LABEL: "yes"}})
+        return self.model_copy(update={"machine": vm}).model_dump_json().encode()
+
+    @classmethod
+    def decode(cls, body: bytes) -> _Description:
+        """Raises VmUnavailableError."""
+        try:
+            found = cls.model_validate_json(body)
+        except ValidationError as exc:
+            raise VmUnavailableError(
+                "cannot read the spec of a lost node's VM",
+                why=exc.errors(include_input=False)[0]["msg"],
+                remedy="upgrade this node",
+            ) from exc
+        where = {key: one for key, one in found.machine.where.items() if key != NEWER_SPEC_LABEL}
+        return found.model_copy(
+            update={"machine": found.machine.model_copy(update={"where": where})}
+        )
 
 
 class HostedMachines:
@@ -63,7 +89,6 @@ class HostedMachines:
         admission: Admission,
         hypervisor: Hypervisor,
         power: Power,
-        provisioner: Provisioner,
         machines: Machines,
         fence: ClusterFence,
         own: OwnHost,
@@ -77,7 +102,6 @@ class HostedMachines:
         self._tasks = tasks
         self._admission = admission
         self._hypervisor = hypervisor
-        self._provisioner = provisioner
         self._machines = machines
         self._fence = fence
         self._inventory = inventory
@@ -118,8 +142,11 @@ class HostedMachines:
         needed = {machine.kernel, machine.initrd}
         images = [one for one in self._inventory.images.values() if one.id in needed]
         holder = self._replication.holder(id)
-        described = _Description(machine=machine, images=tuple(images), holder=holder)
-        return described.model_dump_json().encode()
+        pools = [] if machine.replicate_seconds else sorted(transfer.owned_pools(machine))
+        ids = {name: self._pools.status(self._pools.get(name)).id for name in pools}
+        return _Description(
+            machine=machine, images=tuple(images), holder=holder, pool_ids=ids
+        ).encode()
 
     def obstacle(self, machine: Vm) -> str:
         return obstacle(machine, self._inventory.images, self._pools.all())
@@ -165,13 +192,16 @@ class HostedMachines:
             guest = self._power.guests[id]
             guest.hold(STANDS_STILL if away else "")
             if away:
-                log.warning("a machine stands still: %s", STANDS_STILL, extra={"vm": guest.name})
+                log.warning("VM frozen: %s", STANDS_STILL, extra={"vm": guest.name})
             else:
-                log.info("a machine goes on", extra={"vm": guest.name})
+                log.info("VM resumed", extra={"vm": guest.name})
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
-        described = _Description.model_validate_json(description)
+        described = _Description.decode(description)
         if described.holder != self._neighbours.own.id:
+            if lost:
+                # A mount may have changed since this node was ranked.
+                await self._check_storage(described)
             await self._record(described, lost, None)
             return
         self._promoting.add(id)
@@ -286,7 +316,11 @@ class HostedMachines:
         decided = await fleet(hosts, self._fill_to)
         found: dict[str, int | str] = {}
         for id, body in described.items():
-            description = _Description.model_validate_json(body)
+            try:
+                description = _Description.decode(body)
+            except VmUnavailableError as exc:
+                found[id] = str(exc)
+                continue
             machine = description.machine
             if machine.replicate_seconds:
                 found[id] = await self._rank_replicated(description)
@@ -303,8 +337,8 @@ class HostedMachines:
                 found[id] = decision.excluded.get(own.id, "another node is better for it")
                 continue
             try:
-                self._admission.check_cordon(machine.name)
                 await self._check(machine, runs=runs)
+                await self._check_storage(description)
             except NovaCronError as exc:
                 found[id] = str(exc)
                 decided.take(need, decided.index(order[0]))
@@ -325,13 +359,25 @@ class HostedMachines:
 
     async def _check(self, machine: Vm, *, runs: bool) -> None:
         """Raises NovaCronError: it cannot be here."""
-        self._inventory.check_name(machine.name)
-        await self._provisioner.check(machine)
-        if why := obstacle(machine, {}, self._pools.all()):
-            raise VmUnavailableError(f"{machine.name} cannot run here", why=why)
-        if runs:
-            self._admission.check_room(machine, self._power.running())
-            await check_ports(machine, self._power.running())
+        await self._admission.admit(machine, Purpose.FAIL_OVER, runs=runs)
+
+    async def _check_storage(self, described: _Description) -> None:
+        """Raises VmUnavailableError: a pool is absent here, or is not the one that the VM's node had."""
+        vm = described.machine
+        names = transfer.owned_pools(vm)
+        await self._pools.require_present(names)
+        why = ""
+        for name, id in described.pool_ids.items():
+            if id and name in names and self._pools.status(self._pools.get(name)).id != id:
+                why = f"the pool {name} has another identity here than on the VM's node"
+        if not why and (missing := await transfer.missing_volume(self._pools, vm, names)):
+            why = f"the pool {missing.pool} lacks {missing.file}"
+        if why:
+            raise VmUnavailableError(
+                f"{vm.name} cannot run here",
+                why=why,
+                remedy="mount the same storage on all nodes; `novacron pool` shows each identity",
+            )
 
 
 def _pools(machine: Vm) -> Sequence[str]:

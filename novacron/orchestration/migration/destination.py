@@ -40,7 +40,7 @@ from novacron.orchestration.migration.mirrors import exports_of, image_node
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.preflight import Preflight
 from novacron.orchestration.migration.receipts import Receipts
-from novacron.orchestration.migration.records import Arrive, EndArrival, Start
+from novacron.orchestration.migration.records import Arrive, EndArrival
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import check_done
@@ -48,6 +48,7 @@ from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
@@ -451,7 +452,7 @@ class MigrationDestination:
                     await self._resume(guest, running=step.running)
             await self._release_claims(vm, vm.move)
             if vm.wanted == "running" and step.id not in self._power.guests:
-                start = Start(id=step.id)
+                start = StartTask(id=step.id)
                 await self._tasks.enqueue(start, vm.name, holds=[step.id], resumes=True)
             return
         copied = self._copied_to(vm, vm.move)

@@ -56,10 +56,3 @@ class EndArrival(UndoStep):
     running: bool
     claims: bool = False
     """Whether the arrival marks the directories that it creates. Earlier releases did not."""
-
-
-class Start(TaskArguments):
-    """The power commands' task, for a VM that an interrupted migration left stopped."""
-
-    KIND = "vm.start"
-    id: str

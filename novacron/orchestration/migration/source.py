@@ -40,7 +40,7 @@ from novacron.orchestration.migration.messages import (
 )
 from novacron.orchestration.migration.mirrors import mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
-from novacron.orchestration.migration.records import Migrate, Settle, Start, Stay
+from novacron.orchestration.migration.records import Migrate, Settle, Stay
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node, Peers, short_window
 from novacron.orchestration.pools.sharing import PoolSharing
@@ -51,6 +51,7 @@ from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.power import Power, check_here
+from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
@@ -220,7 +221,7 @@ class MigrationSource:
         cpu = await cpu_of(guest, described.cpu_model) if guest is not None else None
         return Offer(
             move=new_id(),
-            vm=described,
+            machine=described,
             next=vm.hardware(),
             used_bytes=used_bytes,
             images=images,
@@ -501,7 +502,7 @@ class MigrationSource:
             # It was started for its disks alone.
             await self._power.stop(vm, force=True, within=0)
             if self._inventory.machine(vm.id).wanted == "running":
-                start = Start(id=vm.id)
+                start = StartTask(id=vm.id)
                 await self._tasks.enqueue(start, vm.name, holds=[vm.id], resumes=True)
             return
         guest = self._power.guests.get(vm.id)

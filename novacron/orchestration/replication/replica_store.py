@@ -4,6 +4,7 @@ a round counts from the one change of its record on, and not at all before."""
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import logging
 import re
 import secrets
@@ -16,13 +17,21 @@ from typing import Any
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.durable import write_durably
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.replication import blocks, files
+from novacron.orchestration.replication import blocks
+from novacron.orchestration.replication.messages import (
+    BEGIN,
+    DROP,
+    FIND,
+    BeginResponse,
+    FindResponse,
+    ReplicaRef,
+)
 from novacron.orchestration.replication.replica_index import KIND, Replica, ReplicaIndex, Round
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.vms.inventory import Inventory
@@ -30,13 +39,12 @@ from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.live.point_in_time import written
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
-from novacron.vm.storage import nbd, volumes
+from novacron.vm.storage import replica_files, transfer, volumes
 from novacron.vm.storage.images import image_file
-from novacron.vm.storage.pools import LOCAL, Pools, publish
+from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.versions import SPEC_VERSION, check_receiver
 
 log = logging.getLogger("novacron.replication")
-
-BEGIN, FIND, DROP = "replica.begin", "replica.find", "replica.drop"
 
 
 class ReplicaStore:
@@ -65,9 +73,9 @@ class ReplicaStore:
 
     def serve(self) -> None:
         """Take requests from now on: the index has been read."""
-        self._peers.answer(BEGIN, self._begin)
-        self._peers.answer(FIND, self._find)
-        self._peers.answer(DROP, self._drop)
+        BEGIN.serve(self._peers, self._begin)
+        FIND.serve(self._peers, self._find)
+        DROP.serve(self._peers, self._drop)
 
     def rounds(self) -> list[Round]:
         """The last whole one of each replica."""
@@ -75,9 +83,9 @@ class ReplicaStore:
 
     # --- What the machine's node asks for ----------------------------------------------------------
 
-    async def _begin(self, node: str, body: JsonObject) -> JsonObject:
+    async def _begin(self, node: str, offered: Round) -> BeginResponse:
         """Where to send a round, and which disks are here as of which moment."""
-        round = self._read(body)
+        round = await self._with_own_pools(offered)
         id, disks = round.machine.id, written(round.machine)
         for disk in disks:
             await self._check_room(disk)
@@ -95,42 +103,46 @@ class ReplicaStore:
             service, scope = f"vm.replica.{secrets.token_hex(16)}", trio.CancelScope()
             self._coming[id] = service, scope
             self._peers.serve_streams(service, partial(self._serve, node, round, known, scope))
-        return {"service": service, "moment": last.moment if last else "", "known": known}
+        return BeginResponse(
+            service=service, moment=last.moment if last else "", known=tuple(known)
+        )
 
-    async def _find(self, node: str, body: JsonObject) -> JsonObject:
-        """Whether anything of the machine is here, and why its last round failed."""
-        id = str(body["id"])
-        return {"held": id in self._replicas, "why": self._failures.get(id, "")}
+    async def _find(self, node: str, request: ReplicaRef) -> FindResponse:
+        held = request.id in self._replicas
+        return FindResponse(held=held, why=self._failures.get(request.id, ""))
 
-    async def _drop(self, node: str, body: JsonObject) -> JsonObject:
-        replica = self._replicas.get(str(body["id"]))
+    async def _drop(self, node: str, request: ReplicaRef) -> Empty:
+        replica = self._replicas.get(request.id)
         if replica is not None and replica.owner == node:
             await self.remove(replica.id)
-        return {}
+        return Empty()
 
-    def _read(self, body: JsonObject) -> Round:
-        """With the pools of this node. Raises VmInvalidError."""
-        try:
-            round = Round.model_validate(body)
-            machine = round.machine
-            for name in (machine.id, *(n for disk in machine.disks for n in (disk.id, disk.name))):
-                if not re.fullmatch(NAME_PATTERN, name.rstrip("-")):
-                    raise ValueError(f"{name!r} is no name for a file")
-        except ValueError as exc:
-            raise VmInvalidError(
-                "this node takes no replica",
-                why=f"the other one says what means nothing here: {exc}",
-                remedy="run the same release on both",
-            ) from exc
-        own = {pool.name: pool.name for pool in self._pools.all() if not pool.shared}
-        disks = [one.model_copy(update={"pool": own.get(one.pool, LOCAL)}) for one in machine.disks]
-        here = {"pool": own.get(machine.pool, LOCAL), "disks": tuple(disks)}
-        return round.model_copy(update={"machine": machine.model_copy(update=here)})
+    async def _with_own_pools(self, round: Round) -> Round:
+        """Raises VmError: this node cannot hold the replica."""
+        vm = round.machine
+        check_receiver(vm, SPEC_VERSION, f"cannot replicate {vm.name}", "the replica's node")
+        for name in (vm.id, *(part for disk in vm.disks for part in (disk.id, disk.name))):
+            if not re.fullmatch(NAME_PATTERN, name.rstrip("-")):
+                raise VmInvalidError(
+                    "invalid replication request",
+                    why=f"{name!r} is no name for a file",
+                    remedy="run the same release on both nodes",
+                )
+        private = {}
+        for pool in self._pools.all():
+            if not pool.shared and pool.name in transfer.owned_pools(vm):
+                await self._pools.require_present([pool.name])
+                # Both nodes may mount it without saying so. A fail-over would then put the replica into
+                # the directory that the old node moves to its trash.
+                if not await transfer.has_files(self._pools, pool, vm.id):
+                    private[pool.name] = pool.name
+        disks = [one.model_copy(update={"pool": private.get(one.pool, LOCAL)}) for one in vm.disks]
+        here = {"pool": private.get(vm.pool, LOCAL), "disks": tuple(disks)}
+        return round.model_copy(update={"machine": vm.model_copy(update=here)})
 
     async def _has(self, last: Round, disk: Disk) -> bool:
         """Whether a round can build on what is here of *disk*."""
-        path = self._pools.get(disk.pool).place(files.whole_file(last.machine.id, disk))
-        return await trio.Path(path).exists() and any(
+        return await replica_files.exists(self._pools, last.machine.id, disk) and any(
             one.id == disk.id and one.size_bytes <= disk.size_bytes for one in last.machine.disks
         )
 
@@ -169,17 +181,16 @@ class ReplicaStore:
         except blocks.FAILURES as exc:
             if not isinstance(exc, trio.BrokenResourceError):
                 self._failures[id] = blocks.reason(exc)
-            log.info("a round broke off: %s", blocks.reason(exc), extra={"vm": round.machine.name})
+            log.info(
+                "replication interrupted: %s", blocks.reason(exc), extra={"vm": round.machine.name}
+            )
 
     async def _receive(self, round: Round, known: list[str], stream: trio.abc.Stream) -> None:
         id, disks = round.machine.id, written(round.machine)
         async with contextlib.AsyncExitStack() as stack:
             exports = []
             for disk in disks:
-                path = await files.begin(self._pools, id, disk, anew=disk.id not in known)
-                opened = nbd.opened(
-                    str(path), "--discard=unmap", "--cache=writeback", what=files.WHAT
-                )
+                opened = replica_files.writing(self._pools, id, disk, anew=disk.id not in known)
                 exports.append(await stack.enter_async_context(opened))
             await blocks.receive(stream, exports, lambda number: self._check_room(disks[number]))
 
@@ -208,7 +219,7 @@ class ReplicaStore:
         if replica is None or replica.round is None:
             return None
         if not replica.folded:
-            await files.fold(self._pools, id, written(replica.round.machine))
+            await replica_files.fold(self._pools, id, written(replica.round.machine))
             await self._keep(replica.model_copy(update={"folded": True}))
         return replica.round
 
@@ -226,7 +237,7 @@ class ReplicaStore:
         async with self._turn(id):
             if replica := self._replicas.get(id):
                 await self._keep(Replica(id=id, owner=replica.owner))
-                await files.remove(self._pools, id)
+                await replica_files.remove(self._pools, id)
                 await self._records.apply(Remove(KIND, id))
                 del self._replicas[id]
                 self._failures.pop(id, None)
@@ -251,7 +262,7 @@ class ReplicaStore:
             for disk in written(machine):
                 # A promotion that was cut off has moved some.
                 moved = not await self._has(round, disk)
-                file = disk.file if moved else files.whole_file(machine.id, disk)
+                file = disk.file if moved else replica_files.whole_file(machine.id, disk)
                 await volumes.chain(self._pools.get(disk.pool), file, "read a replica")
             yield machine, round
 
@@ -261,12 +272,8 @@ class ReplicaStore:
         async with self.held(machine) as (machine, round):
             await self.make_small_files(machine, round)
             for disk in written(machine):
-                pool = self._pools.get(disk.pool)
-                path = pool.place(files.whole_file(machine.id, disk))
                 if await self._has(round, disk):
-                    await trio.to_thread.run_sync(
-                        partial(publish, pool, path, disk.file, written=True, replace=True)
-                    )
+                    await replica_files.promote(self._pools, machine.id, disk)
             yield machine, round
         # What is left is removed once the machine has its next replica.
         with contextlib.suppress(NovaCronError):
@@ -287,13 +294,19 @@ class ReplicaStore:
         disks = []
         for disk in then.disks:
             here: dict[str, Any]
-            if disk.kind == "cdrom":
+            if disk.kind == "cdrom" and not disk.image:
+                here = {}  # An empty drive.
+            elif disk.kind == "cdrom":
                 image = images[disk.image or ""]
                 here = {"file": image_file(image), "pool": image.pool, "image": image.id}
             elif disk.kind == "seed":
                 here = {"file": f"{volumes.directory_of(machine.id)}/seed.iso"}
             else:
-                here = {"file": volumes.first_file(machine.id, disk.name), "image": None}
+                # A name of this round alone: it replaces no disk that an earlier stay has left here,
+                # and an interrupted promotion finds it again.
+                suffix = hashlib.sha256(f"{round.moment} {round.at}".encode()).hexdigest()[:12]
+                file = volumes.first_file(machine.id, f"{disk.name}.r{suffix}")
+                here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))
         return machine.model_copy(
             update={

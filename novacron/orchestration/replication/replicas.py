@@ -4,19 +4,31 @@ from __future__ import annotations
 
 from novacron.component import JsonObject
 from novacron.orchestration.references import find
-from novacron.orchestration.replication import files
 from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.clones import copy_of
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.orchestration.vms.service import Machines
 from novacron.vm.live.point_in_time import written
 from novacron.vm.spec import Vm
-from novacron.vm.storage import volumes
+from novacron.vm.storage import replica_files, volumes
 from novacron.vm.storage.pools import Pools
+
+
+class CloneReplicaTask(TaskArguments):
+    KIND = "replica.clone"
+    id: str
+    """Of the replicated VM. The clone's name is the task's subject."""
+
+
+class RemoveCloneFiles(UndoStep):
+    KIND = "remove_files"
+    machine: Vm
+    """The clone, whose id is new."""
 
 
 class Replicas:
@@ -26,20 +38,17 @@ class Replicas:
         inventory: Inventory,
         tasks: Tasks,
         provisioner: Provisioner,
-        machines: Machines,
+        admission: Admission,
         replica_store: ReplicaStore,
     ) -> None:
         self._pools = pools
         self._inventory = inventory
         self._tasks = tasks
-        self._machines = machines
+        self._admission = admission
+        self._provisioner = provisioner
         self._replica_store = replica_store
-        tasks.handle("replica.clone", self._clone)
-        tasks.undo(
-            "remove_files",
-            lambda machine: provisioner.remove_files(Vm.model_validate(machine)),
-            safe_later=True,
-        )
+        tasks.register(CloneReplicaTask, self._clone)
+        tasks.register_undo(RemoveCloneFiles, self._remove_clone_files, safe_later=True)
 
     async def list(self) -> JsonObject:
         found = []
@@ -47,7 +56,7 @@ class Replicas:
             machine, used = round.machine, 0
             for disk in written(machine):
                 pool = self._pools.get(disk.pool)
-                used += await volumes.used_bytes(pool, [files.whole_file(machine.id, disk)])
+                used += await volumes.used_bytes(pool, [replica_files.whole_file(machine.id, disk)])
             found.append(
                 {
                     "id": machine.id,
@@ -66,26 +75,31 @@ class Replicas:
 
     async def clone(self, wanted: CloneReplica, caller: str) -> Task:
         """Make a new machine from a replica. No fence is needed: it shares nothing with the old one."""
-        arguments = {"id": self._find(wanted.replica).machine.id}
-        self._machines.check_new(wanted.name)
-        return await self._tasks.submit("replica.clone", wanted.name, arguments, caller=caller)
+        arguments = CloneReplicaTask(id=self._find(wanted.replica).machine.id)
+        self._admission.check_new(wanted.name)
+        return await self._tasks.enqueue(arguments, wanted.name, caller=caller)
 
-    async def _clone(self, running: TaskContext) -> None:
+    async def _clone(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
         inventory, pools = self._inventory, self._pools
-        original = self._find(running.task.arguments["id"]).machine
+        original = self._find(arguments.id).machine
         async with self._replica_store.held(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
-            clone = copy_of(original, running.task.subject).model_copy(update=alone)
-            await running.undo_with("remove_files", machine=clone.model_dump(mode="json"))
+            clone = copy_of(original, task.task.subject).model_copy(update=alone)
+            await self._admission.admit(clone, Purpose.CLONE)
+            await task.record_undo(RemoveCloneFiles(machine=clone))
             await self._replica_store.make_small_files(clone, round)
             for disk, copy in zip(written(original), written(clone), strict=True):
-                running.progress(f"copying {disk.name}")
-                pool, file = pools.get(disk.pool), files.whole_file(original.id, disk)
+                task.progress(f"copying {disk.name}")
+                pool, file = pools.get(disk.pool), replica_files.whole_file(original.id, disk)
                 await volumes.flatten(pools, pool, file, pool, copy.file)
         inventory.check_name(clone.name)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
-        await running.commit(inventory.to_record(clone), result=result)
+        await task.commit(inventory.to_record(clone), result=result)
         inventory.cache(clone)
+
+    async def _remove_clone_files(self, step: RemoveCloneFiles) -> None:
+        if step.machine.id not in self._inventory.machines:
+            await self._provisioner.remove_files(step.machine)
 
     def _find(self, reference: str) -> Round:
         known = {one.machine.id: one for one in self._replica_store.rounds()}

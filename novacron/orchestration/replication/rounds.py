@@ -15,8 +15,8 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.blocks import Sender
+from novacron.orchestration.replication.messages import BEGIN, FIND, ReplicaRef
 from novacron.orchestration.replication.replica_index import Round
-from novacron.orchestration.replication.replica_store import BEGIN, FIND
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
@@ -53,8 +53,8 @@ async def send_round(
         await guest.reached(SOON)
     moment = secrets.token_hex(16) if guest else await fingerprint(pools, machine)
     round = await _describe(pools, inventory, own, machine, moment)
-    said = await peers.ask(holder, BEGIN, round.model_dump(mode="json"))
-    earlier, known = said["moment"], said["known"]
+    response = await BEGIN.call(peers, holder, round)
+    earlier, known = response.moment, response.known
     reading: contextlib.AbstractAsyncContextManager[Sequence[View]]
     if guest is not None:
         reading = point_in_time.of_running(
@@ -65,7 +65,7 @@ async def send_round(
     else:
         reading = point_in_time.of_stopped(pools, machine)
     try:
-        async with await peers.open_stream(holder, said["service"]) as stream, reading as views:
+        async with await peers.open_stream(holder, response.service) as stream, reading as views:
             sender = Sender(stream)
             for number, view in enumerate(views):
                 await sender.send(number, view)
@@ -80,9 +80,11 @@ async def send_round(
     except trio.BrokenResourceError as exc:
         why = ""
         with contextlib.suppress(NovaCronError):
-            why = (await peers.ask(holder, FIND, {"id": machine.id}, within=SOON))["why"]
+            why = (
+                await FIND.call(peers, holder, ReplicaRef(id=machine.id), timeout_seconds=SOON)
+            ).why
         raise VmUnavailableError(
-            "the round broke off", why=why or str(exc), remedy="wait for the next round"
+            "replication interrupted", why=why or str(exc), remedy="wait for the next round"
         ) from exc
     return round.at, sender.sent_bytes
 

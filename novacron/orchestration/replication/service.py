@@ -17,22 +17,24 @@ from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.replication import files
 from novacron.orchestration.replication.blocks import FAILURES, reason
-from novacron.orchestration.replication.replica_store import DROP, FIND, ReplicaStore
+from novacron.orchestration.replication.messages import DROP, FIND, ReplicaRef
+from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.rounds import SOON, send_round
 from novacron.orchestration.replication.status import Replicated, ReplicationStatus
 from novacron.orchestration.scheduler.candidates import fleet, host_of_neighbour, need_of
+from novacron.orchestration.spec_versions import check_node_holds
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.survival import check_replicable
+from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.pools import Pools, pools_of
 
 log = logging.getLogger("novacron.replication")
 
@@ -45,7 +47,7 @@ PATIENCE: Final = 300.0
 """Seconds of failing rounds after which another node gets the replica: a reboot is not to cost a whole copy."""
 PARALLEL: Final = 4
 """Rounds at once, and as many first copies besides: these may take hours."""
-SWEEP: Final = 3600.0
+EVENT_WAIT_SECONDS: Final = 3600.0
 
 
 class _Rounds:
@@ -79,6 +81,7 @@ class Replication:
         peers: Peers,
         replica_store: ReplicaStore,
         status: ReplicationStatus,
+        trash: TrashStore,
     ) -> None:
         self._events = events
         self._pools = pools
@@ -93,6 +96,7 @@ class Replication:
         self._peers = peers
         self.replica_store = replica_store
         self._status = status
+        self._trash = trash
         self._rounds: dict[str, _Rounds] = {}
         self._slots = trio.CapacityLimiter(PARALLEL)
         self._first_slots = trio.CapacityLimiter(PARALLEL)
@@ -104,7 +108,6 @@ class Replication:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._sweep)
             for id in self._rounds:
                 nursery.start_soon(keep_running, f"replicate VM {id}", partial(self._attend, id))
             while True:
@@ -115,14 +118,8 @@ class Replication:
                         nursery.start_soon(
                             keep_running, f"replicate VM {id}", partial(self._attend, id)
                         )
-                await self._events.read(position, SWEEP, "vm")
+                await self._events.read(position, EVENT_WAIT_SECONDS, "vm")
                 await trio.sleep(LOOK / 5)
-
-    async def _sweep(self) -> None:
-        while True:
-            with contextlib.suppress(OSError):
-                await files.remove_superseded(self._pools)
-            await trio.sleep(SWEEP)
 
     # --- What others ask ---------------------------------------------------------------------------
 
@@ -151,15 +148,11 @@ class Replication:
                 await self._status.save(
                     Replicated(id=machine.id, nodes=record.nodes - {record.holder})
                 )
-            about = {"vm": machine.name}
             try:
-                for place in await files.set_aside(self._pools, machine):
-                    text = (
-                        "a machine went on from its replica: its old disks stay in %s for %d days"
-                    )
-                    log.warning(text, place, files.KEPT_DAYS, extra=about)
+                await self._trash.keep_vm(machine, "fail-over")
             except FAILURES as exc:
-                log.error("cannot set the old disks of a machine aside: %s", exc, extra=about)
+                text = "cannot move the VM's old disks to the trash; run `novacron pool check`: %s"
+                log.error(text, exc, extra={"vm": machine.name})
 
     # --- Rounds ------------------------------------------------------------------------------------
 
@@ -200,8 +193,10 @@ class Replication:
             with trio.CancelScope() as rounds.scope:
                 self._fence.deadline(id, machine.name)
                 check_replicable(machine, self._pools.all())
+                await self._pools.require_present(pools_of(machine, self._inventory.images))
                 await self._release(id, rounds)
                 node = await self._choose(machine, rounds)
+                await self._check_holds(node, machine)
                 rounds.released = False
                 await self._round(machine, node)
                 if self._status.errors.pop(id, ""):
@@ -223,6 +218,11 @@ class Replication:
                 await self._release(id, rounds)
         if id in self._machines:
             self._events.publish("vm", id, machine.name, replica=self._status.view(machine))
+
+    async def _check_holds(self, node: Node, vm: Vm) -> None:
+        # A replica has no snapshots, so what only they use does not count.
+        replica = vm.model_copy(update={"snapshots": ()})
+        await check_node_holds(self._peers, node, replica, f"cannot replicate {vm.name}")
 
     async def _round(self, machine: Vm, node: Node) -> None:
         record = self._status.get(machine.id)
@@ -270,8 +270,10 @@ class Replication:
 
         async def ask(node: str) -> None:
             try:
-                said = await self._peers.ask(node, FIND, {"id": machine.id}, within=SOON)
-                held[node] = bool(said["held"])
+                request = ReplicaRef(id=machine.id)
+                held[node] = (
+                    await FIND.call(self._peers, node, request, timeout_seconds=SOON)
+                ).held
             except NovaCronError as exc:
                 refusals[node] = exc.why or exc.what
 
@@ -309,7 +311,7 @@ class Replication:
             await self.replica_store.remove(id)
         for node in self._status.get(id).nodes - {self.holder(id)}:
             if node in seen:
-                await self._peers.ask(node, DROP, {"id": id})
+                await DROP.call(self._peers, node, ReplicaRef(id=id))
             elif node in known or not seen:
                 continue
             record = self._status.get(id)

@@ -1,4 +1,4 @@
-"""The files of replicas in a pool, and those that a replica has superseded.
+"""The files of replicas in a pool.
 
 A disk of a replica is one qcow2 file that stands on nothing. A round is written to a layer above it, which is
 folded in once the round is on record, and thrown away otherwise.
@@ -8,24 +8,20 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
-import time
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from novacron.durable import fsync_directory, make_directory
-from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import qemu_img, volumes
-from novacron.vm.storage.layers import backing_name, needed
-from novacron.vm.storage.pools import Pool, Pools
+from novacron.durable import make_directory
+from novacron.vm.spec import Disk
+from novacron.vm.storage import nbd, qemu_img, volumes
+from novacron.vm.storage.layers import backing_name
+from novacron.vm.storage.pools import Pool, Pools, publish
 
 REPLICAS: Final = "replicas"
-SUPERSEDED: Final = "superseded"
-KEPT_DAYS: Final = 7
 WHAT: Final = "write a replica"
 
 
@@ -39,7 +35,7 @@ def _layer(id: str, disk: Disk) -> str:
     return f"{whole_file(id, disk)}.{disk.size_bytes}.new"
 
 
-async def begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
+async def _begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
     """Where a round is written. *anew*: the replica has nothing of this disk that it could build on."""
     pool, file = pools.get(disk.pool), _layer(id, disk)
     path = pool.place(file)
@@ -56,6 +52,7 @@ async def begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
 
 async def fold(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
     """Make a round the replica. Cut off at any point, the same call goes on."""
+    await pools.require_present(disk.pool for disk in disks)
     for disk in disks:
         pool, file = pools.get(disk.pool), _layer(id, disk)
         path = pool.place(file)
@@ -83,34 +80,26 @@ async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
     await trio.to_thread.run_sync(run)
 
 
-async def set_aside(pools: Pools, machine: Vm) -> list[Path]:
-    """Move the files of a machine that went on from its replica to where nothing starts from them. They alone
-    have its snapshots, and what it wrote after the last round."""
-    home, found = volumes.directory_of(machine.id), []
-    for name in sorted({layer.pool for layer in needed(machine)} | {machine.pool}):
-        pool = pools.get(name)
-        place = pool.path / SUPERSEDED / f"{machine.name}.{time.strftime('%Y%m%d-%H%M%S')}"
-        with contextlib.suppress(FileNotFoundError):
-            await trio.to_thread.run_sync(_move, pool.place(home), place)
-            found.append(place)
-    return found
+@contextlib.asynccontextmanager
+async def writing(pools: Pools, id: str, disk: Disk, *, anew: bool) -> AsyncIterator[nbd.Export]:
+    """The overlay that takes one round of *disk*."""
+    path = await _begin(pools, id, disk, anew=anew)
+    async with nbd.opened(str(path), "--discard=unmap", "--cache=writeback", what=WHAT) as export:
+        yield export
 
 
-def _move(directory: Path, place: Path) -> None:
-    # Layers name each other and their images through the pool: the place is laid out like one.
-    os.stat(directory)
-    make_directory(place / directory.parent.name)
-    (place / "images").symlink_to("../../images")
-    directory.rename(place / directory.parent.name / directory.name)
-    fsync_directory(directory.parent)
+async def exists(pools: Pools, id: str, disk: Disk) -> bool:
+    """Raises PoolUnavailableError: an absent pool must not pass for one without the replica."""
+    await pools.require_present([disk.pool])
+    return await trio.Path(pools.get(disk.pool).place(whole_file(id, disk))).exists()
 
 
-async def remove_superseded(pools: Pools) -> None:
-    """Those that were set aside long enough."""
-    for pool in _own(pools):
-        for place in await trio.Path(pool.path / SUPERSEDED).glob("*"):
-            if time.time() - (await place.stat()).st_mtime > KEPT_DAYS * 86400:
-                await trio.to_thread.run_sync(partial(shutil.rmtree, place, ignore_errors=True))
+async def promote(pools: Pools, id: str, disk: Disk) -> None:
+    """Make the replica's file that of *disk*. Raises VmConflictError: that file exists."""
+    pool = pools.get(disk.pool)
+    path = pool.place(whole_file(id, disk))
+    async with pools.changing(pool):
+        await trio.to_thread.run_sync(partial(publish, pool, path, disk.file, written=True))
 
 
 def _own(pools: Pools) -> list[Pool]:

@@ -1,0 +1,31 @@
+"""The calls from a VM's node to the holder of its replica."""
+
+from __future__ import annotations
+
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.replication.replica_index import Round
+
+
+class BeginResponse(PeerMessage):
+    service: str
+    """The stream that takes the round."""
+    moment: str
+    """That of the last complete round; empty if there is none."""
+    known: tuple[str, ...]
+    """Ids of the disks that the holder has as of that moment."""
+
+
+class ReplicaRef(PeerMessage):
+    id: str
+    """The VM's."""
+
+
+class FindResponse(PeerMessage):
+    held: bool
+    why: str = ""
+    """Why its last round failed."""
+
+
+BEGIN = PeerCall("replica.begin", Round, BeginResponse)
+FIND = PeerCall("replica.find", ReplicaRef, FindResponse)
+DROP = PeerCall("replica.drop", ReplicaRef, Empty)
