@@ -120,7 +120,7 @@ class Snapshot(Stored):
 
     def saved_files(self) -> list[str]:
         """Its files in the VM's pool besides the overlays."""
-        return [self.memory] if self.memory else []
+        return [*filter(None, [self.memory]), *self.state_files.values()]
 
 
 class Move(Stored):

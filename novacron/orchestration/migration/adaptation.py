@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from novacron.orchestration.migration.offer import Offer
+from novacron.vm.devices.registry import required_images
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
@@ -48,8 +49,7 @@ class Adaptation:
         needed: set[str | None] = {file.image for file in self.files()}
         for one in (machine, *(one.hardware for one in machine.snapshots)):
             if one is not None:
-                needed |= {one.kernel, one.initrd}
-                needed |= {disk.image for disk in one.disks if disk.kind == "cdrom"}
+                needed |= required_images(one)
         images = self._offer.images
         return [one for one in images if one.id in needed and self._here[one.id] is None]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers
@@ -15,11 +16,11 @@ from novacron.vm.storage.pools import Pools
 
 
 def _disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
-    return [disk for disk in vm.disks if disk.kind == "disk" and disk.pool not in shared]
+    return [disk for disk in writable_disks(vm) if disk.pool not in shared]
 
 
 def _state_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
-    return ["variables"] if vm.firmware == "uefi" and vm.pool not in shared else []
+    return [file.node for file in state_files(vm) if file.pool not in shared]
 
 
 def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:

@@ -196,6 +196,7 @@ class MigrationSource:
         accelerator = facts.accelerator.name
         described = vm
         if guest is not None:
+            await guest.freezer.check_thawed()
             # What its QEMU has, not what it will have after its next start.
             described = vm.with_hardware(await self._hypervisor.hardware(vm))
         for spec in (vm, described):
@@ -254,7 +255,7 @@ class MigrationSource:
             self._moves[request.move] = VmError(
                 f"the other node cannot read its image {image.name if image else id}",
                 why=request.why,
-                remedy="look at its disk; where no vm there stands on the image, delete it there "
+                remedy="look at its disk; where no VM there uses the image, delete it there "
                 "and import it again",
             )
         return LeavingResponse(under_way=request.move in self._moves)

@@ -74,8 +74,6 @@ class PoolSharing:
         return IdentityResponse()
 
     async def _serve_probe(self, node: str, request: ProbeRequest) -> ProbeResponse:
-        names = {pool.name for pool in self._pools.all()}
-        await self._pools.require_present(names & {request.pool})
         found: list[str] = []
 
         async def search(pool: Pool) -> None:
@@ -86,4 +84,8 @@ class PoolSharing:
         async with trio.open_nursery() as nursery:
             for pool in self._pools.all():
                 nursery.start_soon(search, pool)
+        # After the search: the first look at a pool clears its incoming/, which may take the probe along.
+        await self._pools.require_present(
+            {pool.name for pool in self._pools.all()} & {request.pool}
+        )
         return ProbeResponse(pools=tuple(sorted(found)))

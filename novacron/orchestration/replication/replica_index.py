@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
 from typing import Final
 
+from pydantic import Field
+
 from novacron.database.host_records import HostRecords
+from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.spec import Image, Stored, Vm
 
 KIND: Final = "replica"
@@ -22,7 +28,20 @@ class Round(Stored):
     images: tuple[Image, ...] = ()
     """Kernel, initrd and medium. Disks come with all that they show of theirs."""
     variables: str = ""
-    """The UEFI variables: deflated, in base64."""
+    """The UEFI variables: deflated, in base64. Earlier releases know no other state file."""
+    state_files: dict[str, str] = Field(default_factory=dict)
+    """The other state files by name, encoded alike."""
+
+    def with_state(self, contents: Mapping[str, bytes]) -> Round:
+        """With these state files, by name. Blocks."""
+        encoded = {name: b64encode(zlib.compress(data)).decode() for name, data in contents.items()}
+        variables = encoded.pop(VARIABLES_NAME, "")
+        return self.model_copy(update={"variables": variables, "state_files": encoded})
+
+    def state(self, name: str) -> bytes | None:
+        """The content of a state file; None: the round has none of this name."""
+        encoded = self.variables if name == VARIABLES_NAME else self.state_files.get(name)
+        return zlib.decompress(b64decode(encoded)) if encoded else None
 
 
 class Replica(Stored):

@@ -8,8 +8,6 @@ import hashlib
 import logging
 import re
 import secrets
-import zlib
-from base64 import b64decode
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from functools import partial
@@ -18,7 +16,6 @@ from typing import Any
 import trio
 
 from novacron.database.host_records import HostRecords, Put, Remove
-from novacron.durable import write_durably
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.status import HeldImage
 from novacron.orchestration.peer_calls import Empty
@@ -36,6 +33,8 @@ from novacron.orchestration.replication.replica_index import KIND, Replica, Repl
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.vm.devices.registry import state_files
+from novacron.vm.devices.state_files import write as write_state_file
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.live.point_in_time import written
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
@@ -280,13 +279,12 @@ class ReplicaStore:
             await self.remove(machine.id)
 
     async def make_small_files(self, machine: Vm, round: Round) -> None:
-        """Its directory, its seed, and the variables of its firmware."""
+        """Its directory, its seed, and its state files."""
         seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
         await self._provisioner.make_files(machine.model_copy(update={"disks": seeds}))
-        if round.variables:
-            path = self._pools.get(machine.pool).place(volumes.variables_file(machine.id))
-            content = zlib.decompress(b64decode(round.variables))
-            await trio.to_thread.run_sync(partial(write_durably, path, content, mode=0o660))
+        for file in state_files(machine):
+            if (content := round.state(file.name)) is not None:
+                await write_state_file(self._pools, file, content)
 
     def _fitted(self, machine: Vm, round: Round) -> Vm:
         then = round.machine

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import secrets
 import time
-import zlib
-from base64 import b64encode
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,16 +18,19 @@ from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.vm.devices.registry import required_images, state_files
+from novacron.vm.devices.state_files import read as read_state_file
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import point_in_time
 from novacron.vm.live.point_in_time import View, fingerprint, written
 from novacron.vm.spec import Vm
-from novacron.vm.storage import volumes
 from novacron.vm.storage.pools import Pools
 
 SOON: Final = 5.0
 """Seconds for an answer that takes no work."""
+FREEZE_FROM_INTERVAL_SECONDS: Final = 60
+"""A freeze flushes the guest's caches and holds up its writes: too much for more frequent rounds."""
 
 
 async def send_round(
@@ -58,7 +59,14 @@ async def send_round(
     reading: contextlib.AbstractAsyncContextManager[Sequence[View]]
     if guest is not None:
         reading = point_in_time.of_running(
-            pools, hypervisor, machine, guest, moment, earlier, known
+            pools,
+            hypervisor,
+            machine,
+            guest,
+            moment,
+            earlier,
+            known,
+            freeze=machine.replicate_seconds >= FREEZE_FROM_INTERVAL_SECONDS,
         )
     elif earlier == moment and len(known) == len(written(machine)):
         reading = contextlib.nullcontext(())
@@ -92,17 +100,13 @@ async def send_round(
 async def _describe(
     pools: Pools, inventory: Inventory, own: Node, machine: Vm, moment: str
 ) -> Round:
-    needed = {machine.kernel, machine.initrd}
-    needed |= {disk.image for disk in machine.disks if disk.kind == "cdrom"}
-    variables = b""
-    if machine.firmware == "uefi":
-        path = pools.get(machine.pool).place(volumes.variables_file(machine.id))
-        variables = await trio.to_thread.run_sync(lambda: zlib.compress(path.read_bytes()))
-    return Round(
+    needed = required_images(machine)
+    contents = {file.name: await read_state_file(pools, file) for file in state_files(machine)}
+    round = Round(
         moment=moment,
         at=time.time(),
         node_name=own.name,
         machine=machine.model_copy(update={"snapshots": ()}),
         images=tuple(one for one in inventory.images.values() if one.id in needed),
-        variables=b64encode(variables).decode(),
     )
+    return await trio.to_thread.run_sync(round.with_state, contents)

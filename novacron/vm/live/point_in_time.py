@@ -83,12 +83,15 @@ async def of_running(
     moment: str,
     earlier: str,
     known: Collection[str],
+    *,
+    freeze: bool,
 ) -> AsyncIterator[Sequence[View]]:
     """However this ends, :func:`release` has to follow before anything else is done to the disks.
 
     Args:
       moment: A new name for this one.
       earlier: The name of one of which the reader has the disks with the ids *known*.
+      freeze: Whether the guest's agent, if it has one, freezes its file systems for that moment.
     """
     disks = written(machine)
     nodes = await guest.execute("query-named-block-nodes", {"flat": True})
@@ -107,7 +110,8 @@ async def of_running(
         if node in tracking and disk.id in known:
             tracked.add(disk.id)
         actions += _actions(disk, node, moment, earlier if disk.id in tracked else "")
-    await guest.execute("transaction", {"actions": actions}, within=SLOW)
+    async with guest.frozen() if freeze else contextlib.nullcontext():
+        await guest.execute("transaction", {"actions": actions}, within=SLOW)
     await guest.learn_disks()
     if disks:
         await mirroring.export(guest, {})

@@ -80,6 +80,7 @@ async def test_a_rollback_removes_only_the_directory_that_its_arrival_created(ho
         assert [path.name for path in pool.machines.iterdir()] == [vm.id]
 
 
+@pytest.mark.slow
 async def test_a_source_learns_of_the_takeover_after_the_vm_was_deleted(hosts):
     board = hosts[0].peers.board
     async with hosts[0].running() as a, hosts[1].running() as b:
