@@ -168,6 +168,7 @@ class Orchestration(Announcer, ObservableComponent):
                 ("sample usage", parts.usage.run),
                 ("update the metrics of VMs and pools", parts.troubles.run),
                 ("index images", parts.indexer.run),
+                ("retry postponed merges", parts.layers.retry_merges),
                 ("watch the other nodes", self.neighbours.run),
                 ("follow renamed VMs", self._follow_renames),
                 ("exchange host reports", self._gossip),

@@ -30,6 +30,7 @@ from novacron.vm.qemu.installation import Installed, Qemu
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Vm
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 START_DEADLINE = 30.0
@@ -146,6 +147,9 @@ class Hypervisor:
                 why=f"its QEMU is process {running.pid}",
                 remedy=f"to start it anew, stop it first: novacron vm stop {machine.name}",
             )
+        for disk in machine.disks:
+            if disk.kind == "disk":
+                await driver_for(self._pools, disk.pool).prepare(disk.file)
         await trio.to_thread.run_sync(_prepare, directory)
         await self._save_hardware(machine.id, machine.hardware())
         size = command_line.memory_bytes(machine, accelerator, version)

@@ -1,39 +1,62 @@
-"""Putting layers on the disks of machines, running or not, and merging those that nobody needs."""
+"""The overlays of VM disks: created for snapshots and copies, and merged when nothing needs them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from functools import partial
-from pathlib import Path
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from typing import Final, TypeVar
 
 import trio
 
 from novacron.orchestration.tasks.queue import TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
-from novacron.vm.errors import VmUnresponsiveError
+from novacron.orchestration.vms.power import Power, check_here
+from novacron.record import Record
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import volumes
-from novacron.vm.storage.layers import (
-    Layer,
-    Merge,
-    Removal,
-    backing_name,
-    needed,
-    next_step,
-    read_layers,
-)
-from novacron.vm.storage.pools import Pool, Pools
+from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.storage.driver import OverlaySwitch
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import Volume, new_name, volumes_of
 
-GONE = 5.0
-"""Seconds until a QEMU that ends has gone, once it hung up."""
+log = logging.getLogger("novacron.vms")
+
+HardwareOrVm = TypeVar("HardwareOrVm", bound=Hardware)
+
+MAX_SNAPSHOTS: Final = 250
+"""Of one VM. The drivers allow longer chains, which leaves room for the trash, exports and clones."""
+EXIT_SECONDS: Final = 5.0
+"""How long a QEMU that has closed its monitor may take to exit."""
+FIRST_RETRY_SECONDS: Final = 5.0
+LONGEST_RETRY_SECONDS: Final = 900.0
+
+
+class MergeOverlays(TaskArguments):
+    KIND = "vm.merge"
+    id: str
+    gone: tuple[tuple[str, str], ...] = ()
+    """Pool and name of the volumes whose content may be deleted."""
+
+
+class DiscardOverlays(UndoStep):
+    KIND = "merge_layers"
+    id: str
+    gone: tuple[tuple[str, str], ...] = ()
+
+
+class _Retry(Record):
+    due: float
+    delay_seconds: float
+    discarded: frozenset[Volume]
 
 
 class Layers:
-    """The layers of this node's machines. Whoever calls holds the machine by a task."""
+    """The overlays of this node's VMs. Callers hold the VM by a task."""
 
     def __init__(
         self,
@@ -48,168 +71,251 @@ class Layers:
         self._hypervisor = hypervisor
         self._power = power
         self._tasks = tasks
-        tasks.handle("vm.merge", self._merge)
-        tasks.undo("merge_layers", self.tidy)
+        self._retries: dict[str, _Retry] = {}
+        tasks.register(MergeOverlays, self._merge, despite_rollback=True)
+        tasks.register_undo(DiscardOverlays, self._discard)
 
     async def guest(self, id: str) -> Guest | None:
-        """The running machine, once it can be asked. One that an earlier run of the node held goes on."""
+        """The VM's QEMU, once it answers, with whatever an interrupted task left under way ended."""
         guest = self._power.guests.get(id)
         if guest is None:
             return None
         try:
             await guest.reached(START_DEADLINE)
+            # Before the guest resumes: it must not write to a volume that the record does not name.
+            disks = [disk for disk in self._inventory.machine(id).disks if disk.kind == "disk"]
+            for pool in {disk.pool for disk in disks}:
+                written = [disk.file for disk in disks if disk.pool == pool]
+                owner = _Owner(self._inventory, id, pool, guest)
+                await driver_for(self._pools, pool).reconcile(id, owner, written)
             await live_layers.let_go(guest)
         except VmUnresponsiveError:
-            if not await _has_ended(guest):
+            if not await _has_exited(guest):
                 raise
             return None
         return guest
 
-    # --- Putting on ------------------------------------------------------------------------------
+    # --- Creating --------------------------------------------------------------------------------
 
-    async def above(self, machine: Vm, disks: Iterable[Disk]) -> list[Disk]:
-        """*disks* with the names of files that can stand on theirs."""
-        found = []
-        for disk in disks:
-            if disk.kind == "disk":
-                layers = await read_layers(self._pools.get(disk.pool), machine.id)
-                taken = [layer.file for layer in layers]
-                disk = disk.model_copy(update={"file": volumes.next_file(disk.file, taken)})
-            found.append(disk)
-        return found
+    def check_snapshot_limit(self, vm: Vm) -> None:
+        """Raises VmConflictError: an operator cannot create another snapshot of *vm*."""
+        if (count := len(vm.visible_snapshots())) >= MAX_SNAPSHOTS:
+            raise VmConflictError(
+                f"cannot create another snapshot of {vm.name}",
+                why=f"it has {count} snapshots, and the limit is {MAX_SNAPSHOTS}",
+                remedy=f"delete one: novacron vm snapshots {vm.name} --delete NAME",
+            )
 
-    async def free_file(self, machine: Vm, pool: Pool, disk: str) -> str:
-        """Where a new *disk* of the machine can lie."""
-        file = volumes.first_file(machine.id, disk)
-        taken = [layer.file for layer in await read_layers(pool, machine.id)]
-        return volumes.next_file(file, taken) if file in taken else file
-
-    async def make(self, disks: Iterable[Disk], upper: Iterable[Disk]) -> None:
-        """Make the files of *upper*, each to stand on that of its disk."""
-        for disk, above in zip(disks, upper, strict=True):
-            if disk.kind == "disk":
-                pool = self._pools.get(disk.pool)
-                await volumes.new_layer(self._pools, pool, disk.file, above.file)
-
-    async def prepare(self, running: TaskContext, machine: Vm) -> dict[Path, Path]:
-        """Make an empty layer on each disk, and have it on record. Returns what
-        :func:`live_layers.put_on` wants, for a machine that runs.
-
-        On record first: an empty layer shows what it stands on, so that the machine starts from all it
-        wrote, whether its QEMU came to use the layer or not.
-        """
-        upper = await self.above(machine, machine.disks)
-        made = [(disk.pool, disk.file) for disk in upper if disk.kind == "disk"]
-        await running.undo_with("merge_layers", id=machine.id, gone=made)
-        await self.make(machine.disks, upper)
-        current = self._inventory.machine(machine.id)
-        await self._inventory.save(current.model_copy(update={"disks": tuple(upper)}))
-        layers = {
-            self._hypervisor.path(disk): self._hypervisor.path(above)
-            for disk, above in zip(machine.disks, upper, strict=True)
+    async def above(self, vm: Vm, disks: Iterable[Disk]) -> list[Disk]:
+        """*disks* with the names of new overlays."""
+        return [
+            disk.model_copy(update={"file": new_name(vm.id, disk.name)})
             if disk.kind == "disk"
-        }
-        if machine.id in self._power.guests:
-            await self._hypervisor.admit(*map(str, layers.values()))
-        return layers
+            else disk
+            for disk in disks
+        ]
+
+    async def free_file(self, vm: Vm, pool: object, disk: str) -> str:
+        return new_name(vm.id, disk)
+
+    async def make(self, disks: Iterable[Disk], overlays: Iterable[Disk]) -> None:
+        """Create the volumes of *overlays*, each backed by that of its disk."""
+        for disk, overlay in zip(disks, overlays, strict=True):
+            if disk.kind == "disk":
+                await driver_for(self._pools, disk.pool).create_overlay(overlay.file, disk.file)
+
+    async def prepare(self, task: TaskContext, vm: Vm) -> list[OverlaySwitch]:
+        """Create an empty overlay of each disk and record it. A running guest is switched to them by passing the
+        result to :func:`live_layers.put_on`.
+
+        The record comes first: an empty overlay has the content of its backing volume, so the VM starts with all
+        its writes whether or not QEMU was switched.
+        """
+        overlays = await self.above(vm, vm.disks)
+        pairs = [pair for pair in zip(vm.disks, overlays, strict=True) if pair[0].kind == "disk"]
+        created = tuple((overlay.pool, overlay.file) for _, overlay in pairs)
+        await task.record_undo(DiscardOverlays(id=vm.id, gone=created))
+        await self.make(vm.disks, overlays)
+        names = {Volume(disk.pool, disk.file): overlay.file for disk, overlay in pairs}
+        await self._inventory.modify(vm.id, lambda now: _with_disk_volumes(now, names))
+        switches = [
+            OverlaySwitch(driver_for(self._pools, disk.pool), disk.file, overlay.file)
+            for disk, overlay in pairs
+        ]
+        if (guest := self._power.guests.get(vm.id)) is not None:
+            for driver, current, overlay in switches:
+                await driver.prepare(current, guest)
+                await self._hypervisor.admit(*driver.host_files(overlay))
+        return switches
+
+    async def _discard(self, step: DiscardOverlays) -> None:
+        """An overlay that the guest has written to stays on record, and a task of its own merges it."""
+        await self._free(step.id, {Volume(*one) for one in step.gone}, None, delete_only=True)
+        vm = self._inventory.machines.get(step.id)
+        if vm is not None and await self._has_unmerged(vm):
+            await self.merge_later(vm, ())
 
     # --- Merging ---------------------------------------------------------------------------------
 
-    async def merge_later(self, machine: Vm, gone: Iterable[Layer]) -> None:
-        """As a task of its own, once the one that holds *machine* has ended."""
-        arguments = {"id": machine.id, "gone": [tuple(layer) for layer in gone]}
-        await self._tasks.submit(
-            "vm.merge", machine.name, arguments, holds=[machine.id], resumes=True
-        )
+    async def merge_later(self, vm: Vm, discarded: Iterable[tuple[str, str]]) -> None:
+        """:meth:`tidy` as a task of its own, after the one that holds *vm*."""
+        arguments = MergeOverlays(id=vm.id, gone=tuple((pool, name) for pool, name in discarded))
+        await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
-    async def _merge(self, running: TaskContext) -> None:
-        await self.tidy(**running.task.arguments, running=running)
-        await running.commit()
+    async def _merge(self, task: TaskContext, arguments: MergeOverlays) -> None:
+        postponed = await self.tidy(arguments.id, arguments.gone, task)
+        await task.commit(result={"merge_postponed": postponed} if postponed else None)
 
     async def tidy(
-        self, id: str, gone: Iterable[Sequence[str]] = (), running: TaskContext | None = None
-    ) -> None:
-        """Remove the layers *gone* (pool and file) with what they alone show, and merge all others that
-        no disk and no snapshot names. Harmless when repeated; cut off at any point, every disk and
-        snapshot shows what it showed."""
-        removed = {Layer(*layer) for layer in gone}
-        while (machine := self._inventory.machines.get(id)) is not None:
-            guest = await self.guest(id)
-            kept = needed(machine)
-            below: dict[Layer, Layer | None] = {}
-            for pool in {layer.pool for layer in kept | removed}:
-                below |= await read_layers(self._pools.get(pool), id)
-            match next_step(below, kept, removed):
-                case None:
-                    return
-                case Removal() as removal:
-                    layer = removal.layer
-                    if (lower := below[layer]) is not None:
-                        removed.add(lower)
-                    await volumes.remove(self._pools.get(layer.pool), layer.file)
-                case Merge() as merge:
-                    alone = merge.upper not in below.values()
-                    try:
-                        await self._join(machine, guest, merge, alone=alone, running=running)
-                    except VmUnresponsiveError:
-                        # One that ended meanwhile leaves its files to this node.
-                        if guest is None or not await _has_ended(guest):
-                            raise
+        self, id: str, discarded: Iterable[Sequence[str]] = (), running: TaskContext | None = None
+    ) -> str:
+        """Delete the *discarded* volumes (pool and name) that no record names, and merge all other overlays that
+        nothing needs. Every disk and snapshot keeps its content wherever this is interrupted.
 
-    async def _join(
+        Returns why a merge was postponed, or an empty text. It is retried by itself.
+        """
+        earlier = self._retries.get(id, _Retry(0.0, FIRST_RETRY_SECONDS / 2, frozenset()))
+        volumes = earlier.discarded | {Volume(*one) for one in discarded}
+        delay_seconds = min(2 * earlier.delay_seconds, LONGEST_RETRY_SECONDS)
+        try:
+            await self._free(id, volumes, running)
+        except BaseException as exc:
+            self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
+            if not isinstance(exc, VmCapacityError | VmConflictError):
+                raise
+            log.warning(
+                "merging overlays is postponed: %s: %s", exc.what, exc.why, extra={"vm": id}
+            )
+            # A guest that was paused for the merge resumes.
+            await self.guest(id)
+            return f"{exc.what}: {exc.why}"
+        self._retries.pop(id, None)
+        return ""
+
+    async def _free(
         self,
-        machine: Vm,
-        guest: Guest | None,
-        merge: Merge,
+        id: str,
+        discarded: Collection[Volume],
+        task: TaskContext | None,
         *,
-        alone: bool,
-        running: TaskContext | None,
+        delete_only: bool = False,
     ) -> None:
-        """Merge a layer and the one above it, in the direction that copies less where there is a choice:
-        only what a disk writes to (*alone*: nothing stands on it) can take another name."""
-        lower, upper = merge.layer, merge.upper
-        pool = self._pools.get(lower.pool)
-        files = await live_layers.open_files(guest) if guest else live_layers.OpenFiles()
-        nodes = [files.node(pool.place(one.file)) for one in (lower, upper)]
-        written = next(
-            (disk for disk in machine.disks if Layer(disk.pool, disk.file) == upper), None
-        )
-        sizes = [await volumes.used_bytes(pool, [one.file]) for one in (lower, upper)]
+        def report(part: float) -> None:
+            if task is not None:
+                task.progress("merging overlays", round(part * 100), 100, "")
 
-        def tell(part: float) -> None:
-            if running is not None:
-                running.progress("merging layers", round(part * min(sizes)), min(sizes), "bytes")
+        while (vm := self._inventory.machines.get(id)) is not None:
+            # If another node may run the VM, this record no longer says what is needed.
+            check_here(vm)
+            guest = await self.guest(id)
+            refusals = []
+            try:
+                for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):
+                    names = [one.name for one in discarded if one.pool == pool]
+                    owner = _Owner(self._inventory, id, pool, guest)
+                    try:
+                        await driver_for(self._pools, pool).merge_unneeded(
+                            id, owner, names, report, delete_only=delete_only
+                        )
+                    except VmCapacityError as exc:
+                        refusals.append(exc)
+            except VmUnresponsiveError:
+                if guest is None or not await _has_exited(guest):
+                    raise
+                continue  # without QEMU
+            except VmError:
+                await self.guest(id)
+                raise
+            if refusals:
+                raise refusals[0]
+            return
 
-        if written is not None and alone and (sizes[1] < sizes[0] or (nodes[0] and not nodes[1])):
-            record = partial(self._rename, machine.id, written, lower.file)
-            if nodes[0] and nodes[1]:
-                assert guest is not None
-                await live_layers.push_down(guest, nodes[1], nodes[0], record, tell)
+    async def retry_merges(self) -> None:
+        """Start the merges that were postponed, also by an earlier run of the node. Never returns."""
+        for id in self._inventory.machines:
+            self._retries.setdefault(id, _Retry(0.0, FIRST_RETRY_SECONDS, frozenset()))
+        while True:
+            await trio.sleep(FIRST_RETRY_SECONDS)
+            for id, retry in list(self._retries.items()):
+                if retry.due <= trio.current_time():
+                    await self._retry(id, retry)
+
+    async def _retry(self, id: str, retry: _Retry) -> None:
+        vm = self._inventory.machines.get(id)
+        if vm is None:
+            self._retries.pop(id, None)
+            return
+        if self._tasks.busy(id) or self._pools.absent({one.pool for one in volumes_of(vm)}):
+            return
+        # Also for the case that the task is refused before it runs.
+        self._retries[id] = retry._replace(due=trio.current_time() + LONGEST_RETRY_SECONDS)
+        try:
+            if retry.discarded or await self._has_unmerged(vm):
+                await self.merge_later(vm, ())
             else:
-                if not nodes[0]:
-                    await volumes.fold(pool, upper.file, tell)
-                # Else QEMU has never come to use the upper one, or has left it.
-                await record()
-            await volumes.remove(pool, upper.file)
-        elif nodes[0] and nodes[1]:
-            assert guest is not None
-            name = await trio.to_thread.run_sync(backing_name, pool.place(lower.file))
-            base = files.node(pool.place(lower.file).parent / name) if name else None
-            await live_layers.pull_up(guest, nodes[1], nodes[0], base, name, tell)
-            await volumes.remove(pool, lower.file)
-        else:
-            await volumes.drop_layer(self._pools, pool, lower.file, [upper.file], tell)
+                self._retries.pop(id, None)
+        except (VmError, OSError) as exc:
+            log.warning("cannot look for unmerged overlays: %s", exc, extra={"vm": vm.name})
 
-    async def _rename(self, id: str, disk: Disk, file: str) -> None:
-        machine = self._inventory.machine(id)
-        disks = tuple(
-            one.model_copy(update={"file": file}) if one.id == disk.id else one
-            for one in machine.disks
+    async def _has_unmerged(self, vm: Vm) -> bool:
+        volumes = volumes_of(vm)
+        for pool in {one.pool for one in volumes}:
+            needed = [one.name for one in volumes if one.pool == pool]
+            if await driver_for(self._pools, pool).has_unmerged(vm.id, needed):
+                return True
+        return False
+
+
+class _Owner:
+    """A VM as the driver of one of its pools sees it."""
+
+    def __init__(self, inventory: Inventory, id: str, pool: str, guest: Guest | None) -> None:
+        self._inventory = inventory
+        self._id = id
+        self._pool = pool
+        self.guest = guest
+
+    def needed(self) -> set[str]:
+        volumes = volumes_of(self._inventory.machine(self._id))
+        return {one.name for one in volumes if one.pool == self._pool}
+
+    async def rename(self, old: str, new: str) -> None:
+        await self._inventory.modify(
+            self._id, lambda vm: _with_volume_renamed(vm, Volume(self._pool, old), new)
         )
-        await self._inventory.save(machine.model_copy(update={"disks": disks}))
+
+    @contextlib.asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        assert self.guest is not None
+        held = await live_layers.hold(self.guest)
+        if held:
+            await self.guest.execute("stop", within=live_layers.SLOW)
+        yield
+        if held:
+            await live_layers.let_go(self.guest)
 
 
-async def _has_ended(guest: Guest) -> bool:
-    with trio.move_on_after(GONE):
+def _with_disk_volumes(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:
+    disks = tuple(
+        disk.model_copy(update={"file": names.get(Volume(disk.pool, disk.file), disk.file)})
+        for disk in hardware.disks
+    )
+    return hardware.model_copy(update={"disks": disks})
+
+
+def _with_volume_renamed(vm: Vm, old: Volume, new: str) -> Vm:
+    snapshots = []
+    for snapshot in vm.snapshots:
+        pools = {disk.id: disk.pool for disk in (snapshot.hardware or vm).disks}
+        disks = {
+            id: new if (pools.get(id), name) == old else name for id, name in snapshot.disks.items()
+        }
+        hardware = snapshot.hardware and _with_disk_volumes(snapshot.hardware, {old: new})
+        snapshots.append(snapshot.model_copy(update={"disks": disks, "hardware": hardware}))
+    return _with_disk_volumes(vm, {old: new}).model_copy(update={"snapshots": tuple(snapshots)})
+
+
+async def _has_exited(guest: Guest) -> bool:
+    with trio.move_on_after(EXIT_SECONDS):
         await guest.settled.wait()
     return guest.settled.is_set()

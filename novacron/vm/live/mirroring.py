@@ -19,7 +19,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.live.live_layers import LOOK, SLOW
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
-from novacron.vm.storage import nbd
+from novacron.vm.storage import block_nodes, nbd
 
 SOCKET = "nbd"
 """In the directory of the guest that waits."""
@@ -216,9 +216,9 @@ async def _jobs(guest: Guest) -> list[dict[str, object]]:
 
 
 async def _close(guest: Guest) -> None:
-    for node in await guest.execute("query-named-block-nodes", {"flat": True}):
-        if node["node-name"].startswith(JOB):
-            await guest.execute("blockdev-del", {"node-name": node["node-name"]}, within=SLOW)
+    for node in await block_nodes.node_names(guest):
+        if node.startswith(JOB):
+            await guest.execute("blockdev-del", {"node-name": node}, within=SLOW)
 
 
 # --- Both ------------------------------------------------------------------------------------------

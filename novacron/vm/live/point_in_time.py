@@ -24,7 +24,7 @@ from novacron.vm.live.live_layers import LOOK, SLOW
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import nbd, qemu_img, volumes
+from novacron.vm.storage import block_nodes, nbd, qemu_img, volumes
 from novacron.vm.storage.pools import Pools
 
 PAST: Final = "past-"
@@ -96,7 +96,7 @@ async def of_running(
     disks = written(machine)
     nodes = await guest.execute("query-named-block-nodes", {"flat": True})
     tracking = await _forget_moments(guest, nodes, but=earlier)
-    files = live_layers.OpenFiles(nodes)
+    files = await live_layers.open_files(guest)
     actions, tracked = [], set()
     for disk in disks:
         node = files.node(hypervisor.path(disk))
@@ -132,8 +132,8 @@ async def of_running(
 async def release(pools: Pools, machine: Vm, guest: Guest | None) -> None:
     """Take back what :func:`of_running` made, however far it came, also in an earlier run of the node."""
     if guest is not None:
-        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
-        if names := [one["node-name"] for one in nodes if one["node-name"].startswith(PAST)]:
+        nodes = await block_nodes.node_names(guest)
+        if names := [node for node in nodes if node.startswith(PAST)]:
             await mirroring.close_exports(guest)
             while jobs := {job["id"] for job in await guest.execute("query-jobs")} & set(names):
                 for job in jobs:

@@ -249,9 +249,10 @@ class Guest:
     async def learn_disks(self) -> None:
         """To be called after its disks, or the files that they write to, became others."""
         self._disks = {
-            block["inserted"]["node-name"]: _disk_name(block)
-            for block in await self.execute("query-block")
-            if block.get("inserted")
+            block["node-name"]: _disk_name(block)
+            # query-block takes seconds after many live snapshots.
+            for block in await self.execute("query-blockstats")
+            if "node-name" in block
         }
 
     def _event(self, name: str, data: JsonObject) -> None:

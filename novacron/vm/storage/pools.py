@@ -71,6 +71,8 @@ class Pool(Record):
     shared: bool = False
     node: str = ""
     """Set in a shared pool: this node's id. Each node throws away its own unfinished files alone."""
+    driver: str = "directory"
+    """A key of :data:`novacron.vm.storage.drivers.DRIVERS`."""
 
     @property
     def images(self) -> Path:

@@ -356,16 +356,19 @@ async def rebase(
     what: str,
     progress: Progress | None = None,
     checked: bool = True,
+    in_use: bool = False,
 ) -> None:
-    """Let the qcow2 file stand on *backing*, or on nothing, and show the same as before. Not *checked*: only
-    the name in it is changed, and neither file below is opened.
+    """Give the qcow2 file the backing file *backing*, or none, and keep its content. Not *checked*: only the
+    name in its header is changed.
 
-    Only for files that are not in use yet: one whose rebase is cut off may have lost data, because its
-    header is written before its tables.
+    *in_use*: it must survive an interruption. qemu-img writes the header before its cached tables, so every
+    write is flushed then.
     """
     options = ["-F", format] if backing else []
     if not checked:
         options.append("-u")
+    if in_use:
+        options += ["-t", "writethrough"]
     await run(
         "rebase", "-f", "qcow2", "-b", backing, *options, path,
         what=what, deadline=LONG, progress=progress,

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import secrets
 import shutil
 from collections.abc import AsyncIterator, Iterable, Sequence
 from pathlib import Path
@@ -20,10 +21,11 @@ from typing import Any
 import trio
 
 from novacron.durable import fsync_directory
+from novacron.record import Record
 from novacron.text import readable
 from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.spec import Image
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.formats import LARGEST, has_data_file
 from novacron.vm.storage.images import image_file
@@ -40,6 +42,28 @@ THIN = MIB
 def directory_of(machine: str) -> str:
     """The directory of the machine with this id, relative to its pool."""
     return f"machines/{machine}"
+
+
+class Volume(Record):
+    """A disk, an overlay or a state file. Records store its name in their field ``file``."""
+
+    pool: str
+    name: str
+
+
+def new_name(vm_id: str, disk_name: str) -> str:
+    """A name for a new volume of the VM. It is never reused, so whatever remembers it, such as an undo step,
+    cannot mean another volume later."""
+    return f"{directory_of(vm_id)}/{disk_name}_{secrets.token_hex(6)}.qcow2"
+
+
+def volumes_of(vm: Vm) -> set[Volume]:
+    """The volumes that the VM's disks write to, and those of its snapshots."""
+    found = {Volume(disk.pool, disk.file) for disk in vm.disks if disk.kind == "disk"}
+    for snapshot in vm.snapshots:
+        pools = {disk.id: disk.pool for disk in (snapshot.hardware or vm).disks}
+        found |= {Volume(pools[id], name) for id, name in snapshot.disks.items() if id in pools}
+    return found
 
 
 def first_file(machine: str, disk: str) -> str:

@@ -1,0 +1,107 @@
+"""QEMU's block jobs that merge overlays under a running guest. One runs at a time."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+import trio
+
+from novacron.vm.errors import VmCapacityError, VmError, VmUnresponsiveError
+from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
+from novacron.vm.storage.qemu_img import Progress
+
+JOB = "merge"
+POLL_INTERVAL_SECONDS = 0.05
+CANCEL_SECONDS = 5.0
+
+
+async def copy(
+    guest: RunningVm, command: str, arguments: Mapping[str, Any], progress: Progress | None
+) -> None:
+    """Run ``block-stream`` or ``block-commit`` until all is copied. Only :func:`finish` changes the chain."""
+    # Without auto-dismiss the job's error is still there when it is polled.
+    options = {"job-id": JOB, "auto-dismiss": False, "auto-finalize": False}
+    await guest.execute(command, {**options, **arguments}, within=DISK_TIMEOUT_SECONDS)
+    await _wait(guest, ("ready", "pending"), progress)
+
+
+async def complete(guest: RunningVm) -> None:
+    """End the copying of an active commit, whose guest is paused."""
+    await guest.execute("job-complete", {"id": JOB})
+    await _wait(guest, ("pending",), None)
+
+
+async def flush(guest: RunningVm, node: str) -> None:
+    """QEMU rewrites a backing file's name without first writing its cached tables. Killed in between, it would
+    lose what the job copied. QMP has no command that flushes without pausing the guest."""
+    command = {"command-line": f'qemu-io {node} "flush"'}
+    if refusal := await guest.execute(
+        "human-monitor-command", command, within=DISK_TIMEOUT_SECONDS
+    ):
+        raise VmError(f"cannot flush a disk of {guest.name}", why=refusal.strip())
+
+
+async def finish(guest: RunningVm, dropped_node: str) -> None:
+    """Take the merged node out of the chain, and close its file."""
+    await guest.execute("job-finalize", {"id": JOB}, within=DISK_TIMEOUT_SECONDS)
+    await _wait(guest, ("concluded",), None)
+    await cancel(guest)
+    await close(guest, dropped_node)
+
+
+async def close(guest: RunningVm, node: str) -> None:
+    """QEMU keeps a node of its command line open, and with it the files below. It refuses for any other."""
+    await _try(guest, "blockdev-del", {"node-name": node})
+
+
+async def cancel(guest: RunningVm) -> None:
+    """End the job in whatever state it is. Harmless if there is none."""
+    while (job := await _job(guest)) is not None:
+        if job["status"] == "concluded":
+            await guest.execute("job-dismiss", {"id": JOB})
+            return
+        await _try(guest, "job-cancel", {"id": JOB})
+        await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+@contextlib.asynccontextmanager
+async def cancelled_on_error(guest: RunningVm) -> AsyncIterator[None]:
+    """A job that is left behind would block snapshots and migration."""
+    try:
+        yield
+    except BaseException:
+        with trio.move_on_after(CANCEL_SECONDS, shield=True), contextlib.suppress(VmError):
+            await cancel(guest)
+        raise
+
+
+async def _try(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> None:
+    try:
+        await guest.execute(command, arguments, within=DISK_TIMEOUT_SECONDS)
+    except VmUnresponsiveError:
+        raise
+    except VmError:
+        return
+
+
+async def _job(guest: RunningVm) -> dict[str, Any] | None:
+    return next((job for job in await guest.execute("query-jobs") if job["id"] == JOB), None)
+
+
+async def _wait(guest: RunningVm, states: tuple[str, ...], progress: Progress | None) -> None:
+    delay_seconds = POLL_INTERVAL_SECONDS / 16
+    while True:
+        job = await _job(guest) or {"error": "the block job was cancelled"}
+        if "error" in job:
+            full = "No space left" in job["error"] or "quota" in job["error"]
+            raise (VmCapacityError if full else VmError)(
+                f"cannot merge overlays of {guest.name}", why=job["error"]
+            )
+        if job["status"] in states:
+            return
+        if progress is not None and job["total-progress"]:
+            progress(min(1.0, job["current-progress"] / job["total-progress"]))
+        await trio.sleep(delay_seconds)
+        delay_seconds = min(2 * delay_seconds, POLL_INTERVAL_SECONDS)

@@ -1,0 +1,366 @@
+"""The driver of pools that are directories. A volume's name is its file's path below the pool."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import secrets
+import shutil
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Collection, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from novacron.durable import fsync_directory
+from novacron.text import readable
+from novacron.units import MIB
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Image
+from novacron.vm.storage import block_nodes, qemu_img
+from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
+from novacron.vm.storage.directory import block_jobs, chains, files, merging, qcow2
+from novacron.vm.storage.driver import (
+    Capabilities,
+    PoolDriver,
+    StagedVolume,
+    VolumeInfo,
+    VolumeOwner,
+)
+from novacron.vm.storage.images import image_file
+from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.pools import publish, sync
+from novacron.vm.storage.qemu_img import Progress
+from novacron.vm.storage.volumes import THIN, Volume, check_growth, directory_of, rounded
+
+
+class DirectoryDriver(PoolDriver):
+    # QEMU's memory, its open files and the depth of its replies all grow with the chain.
+    capabilities = Capabilities(thin_clones=True, max_chain_length=300)
+
+    def _changing(self) -> contextlib.AbstractAsyncContextManager[None]:
+        return files.changing(self._pools, self.pool)
+
+    @contextlib.asynccontextmanager
+    async def _creating(self, name: str, size_bytes: int, what: str) -> AsyncIterator[Path]:
+        await self._pools.require(self.pool, size_bytes, what)
+        async with self._changing(), files.creating(self.pool, name) as path:
+            yield path
+
+    # --- Disks -----------------------------------------------------------------------------------
+
+    async def create(self, name: str, size_bytes: int) -> int:
+        what = "create an empty disk"
+        size_bytes = rounded(size_bytes, what)
+        async with self._creating(name, THIN, "an empty disk") as path:
+            await qemu_img.create(path, size_bytes, what=what)
+        return size_bytes
+
+    async def create_from_image(
+        self,
+        name: str,
+        image: Image,
+        size_bytes: int | None = None,
+        progress: Progress | None = None,
+    ) -> int:
+        what = f"create a disk from image {image.name}"
+        size = image.size_bytes if size_bytes is None else rounded(size_bytes, what)
+        if size < image.size_bytes:
+            raise VmInvalidError(
+                f"cannot {what}",
+                why=f"the image holds {readable(image.size_bytes)}, and {readable(size)} were "
+                "asked for",
+                remedy=f"ask for {readable(image.size_bytes)} or more",
+            )
+        if image.pool == self.pool.name:
+            backing = chains.reference(name, image_file(image))
+            async with self._creating(name, THIN, "a new disk") as path:
+                await qemu_img.create(path, size, backing=backing, format=image.format, what=what)
+            return size
+        # No file depends on another pool, which may be absent.
+        source = await self._image_path(image)
+        async with self._creating(name, image.file_bytes, f"a copy of image {image.name}") as path:
+            await qemu_img.convert(source, path, format=image.format, what=what, progress=progress)
+            if size > image.size_bytes:
+                await qemu_img.resize(path, size, format="qcow2", what=what)
+        return size
+
+    async def _image_path(self, image: Image) -> Path:
+        pool = self._pools.get(image.pool)
+        await self._pools.require_present([pool.name])
+        return pool.place(image_file(image))
+
+    async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
+        async with self._creating(name, THIN, "a new overlay") as path:
+            links = await trio.to_thread.run_sync(chains.read_chain, self.pool, backing)
+            if len(links) >= (limit := self.capabilities.max_chain_length):
+                raise VmConflictError(
+                    f"cannot create another overlay of {backing}",
+                    why=f"its backing chain has {len(links)} files, and {limit} are the limit",
+                    remedy="delete snapshots of the VM, or purge its entries in `novacron trash list`",
+                )
+            await qemu_img.create(
+                path,
+                size_bytes or links[0].header.size_bytes,
+                backing=chains.reference(name, backing),
+                format="qcow2",
+                what="create an overlay",
+            )
+
+    async def copy_from(
+        self,
+        name: str,
+        source: Volume,
+        image: Image | None = None,
+        progress: Progress | None = None,
+    ) -> None:
+        what, origin = "copy a disk", self._pools.get(source.pool)
+        await self._pools.require_present([origin.name])
+        links = await merging.openable(origin, source.name)
+        names = [link.name for link in links]
+        base = chains.resolve(names[-1], links[-1].header.backing)
+        if image and source.pool == self.pool.name == image.pool and base == image_file(image):
+            size = await files.used_bytes(origin, names)
+            async with self._creating(name, size, "a copy of a disk") as path:
+                size, backing = links[0].header.size_bytes, f"../../{source.name}"
+                await qemu_img.create(path, size, backing=backing, format="qcow2", what=what)
+                await qemu_img.rebase(
+                    path, f"../../{base}", format=image.format, what=what, progress=progress
+                )
+            return
+        size = await files.used_bytes(origin, [*names, base] if base else names)
+        async with self._creating(name, size, "a copy of a disk") as path:
+            await qemu_img.convert(
+                origin.place(source.name), path, format="qcow2", what=what, progress=progress
+            )
+
+    async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
+        what, path = "resize the disk", self.pool.place(name)
+        size_bytes = rounded(size_bytes, what)
+        async with self._changing():
+            # QEMU writes a new size to the header at once, and block_resize would shrink without asking.
+            check_growth((await self.info(name)).size_bytes, size_bytes)
+            if guest is not None:
+                arguments = {"node-name": await self._open_node(guest, name), "size": size_bytes}
+                await guest.execute("block_resize", arguments, within=DISK_TIMEOUT_SECONDS)
+            else:
+                await merging.openable(self.pool, name)
+                await qemu_img.resize(path, size_bytes, format="qcow2", what=what)
+            await trio.to_thread.run_sync(sync, path)
+        return size_bytes
+
+    async def merge_unneeded(
+        self,
+        vm_id: str,
+        owner: VolumeOwner,
+        discarded: Collection[str] = (),
+        progress: Progress | None = None,
+        *,
+        delete_only: bool = False,
+    ) -> None:
+        merger = merging.Merger(self._pools, self.pool, directory_of(vm_id), owner, progress)
+        async with self._changing():
+            await merger.run(discarded, delete_only=delete_only)
+
+    async def reconcile(self, vm_id: str, owner: VolumeOwner, written: Collection[str]) -> None:
+        if (guest := owner.guest) is None:
+            return
+        await block_jobs.cancel(guest)
+        merger = merging.Merger(self._pools, self.pool, directory_of(vm_id), owner, None)
+        async with self._changing():
+            await merger.follow_qemu(written)
+
+    async def has_unmerged(self, vm_id: str, needed: Collection[str]) -> bool:
+        tree = await self.list_volumes(vm_id)
+        marked = await trio.to_thread.run_sync(merging.marked, self.pool, directory_of(vm_id))
+        return bool(marked or merging.plan_merges(tree, needed))
+
+    # --- Any volume ------------------------------------------------------------------------------
+
+    async def exists(self, name: str) -> bool:
+        return await trio.Path(self.pool.place(name)).exists()
+
+    async def info(self, name: str) -> VolumeInfo:
+        def read() -> VolumeInfo:
+            path = self.pool.place(name)
+            status = path.stat()
+            used, stored = status.st_blocks * 512, status.st_size
+            if path.suffix != ".qcow2":
+                return VolumeInfo(used, stored, stored)
+            header = qcow2.read_header(path)
+            return VolumeInfo(used, stored, header.size_bytes, chains.resolve(name, header.backing))
+
+        try:
+            return await trio.to_thread.run_sync(read)
+        except FileNotFoundError:
+            raise chains.missing(self.pool, name) from None
+
+    async def used_bytes(self, names: Iterable[str]) -> int:
+        return await files.used_bytes(self.pool, names)
+
+    async def delete(self, name: str) -> None:
+        async with self._changing():
+            await files.remove(self.pool, name)
+
+    async def list_volumes(self, vm_id: str) -> dict[str, str]:
+        return await trio.to_thread.run_sync(chains.read_tree, self.pool, directory_of(vm_id))
+
+    async def image_users(self, image: Image) -> list[str]:
+        def search() -> list[str]:
+            found = set()
+            for path in self.pool.machines.glob("*/*.qcow2"):
+                with contextlib.suppress(FileNotFoundError, VmInvalidError):
+                    if qcow2.read_header(path).backing == f"../../{image_file(image)}":
+                        found.add(path.parent.name)
+            return sorted(found)
+
+        return await trio.to_thread.run_sync(search)
+
+    async def create_vm(self, vm_id: str) -> None:
+        async with self._changing():
+            await trio.Path(self._directory(vm_id)).mkdir(mode=0o770, exist_ok=True)
+
+    async def has_vm(self, vm_id: str) -> bool:
+        return await trio.Path(self._directory(vm_id)).is_dir()
+
+    async def delete_vm(self, vm_id: str) -> None:
+        directory = self._directory(vm_id)
+
+        def remove() -> None:
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(directory)
+            fsync_directory(directory.parent)
+
+        async with self._changing():
+            await trio.to_thread.run_sync(remove)
+
+    def _directory(self, vm_id: str) -> Path:
+        if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
+            raise ValueError(f"{vm_id!r} is no id")
+        return self.pool.place(directory_of(vm_id))
+
+    # --- QEMU ------------------------------------------------------------------------------------
+
+    async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
+        if guest is None:
+            async with self._changing():
+                await merging.openable(self.pool, name)
+            return
+        links = await trio.to_thread.run_sync(chains.read_chain, self.pool, name)
+        for link in chains.to_shorten(self.pool, links):
+            arguments = {
+                "device": await self._open_node(guest, name),
+                "image-node-name": await self._open_node(guest, link.name),
+                "backing-file": os.path.basename(link.header.backing),
+            }
+            await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
+
+    def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
+        file = {"driver": "file", "filename": str(self.pool.place(name)), "discard": "unmap"}
+        return {"driver": format, "file": file}
+
+    def host_files(self, name: str) -> list[str]:
+        return [str(self.pool.place(name))]
+
+    async def node_name(self, guest: RunningVm, name: str) -> str | None:
+        return (await block_nodes.open_files(guest)).get(
+            block_nodes.file_key(self.pool.place(name))
+        )
+
+    async def _open_node(self, guest: RunningVm, name: str) -> str:
+        if (node := await self.node_name(guest, name)) is None:
+            raise VmConflictError(
+                f"cannot change a disk of {guest.name}",
+                why=f"its QEMU does not have {name} open",
+                remedy=f"novacron vm restart {guest.name}",
+            )
+        return node
+
+    async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
+        # QEMU's own node names begin with a character that it refuses from others.
+        node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.place(overlay))
+        data = {
+            "node-name": await self._open_node(guest, current),
+            "snapshot-file": path,
+            "snapshot-node-name": node,
+            "format": "qcow2",
+            "mode": "existing",
+        }
+        block_nodes.announce(guest, node, path)
+        return {"type": "blockdev-snapshot-sync", "data": data}
+
+    # --- Bytes -----------------------------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
+    async def read_stored(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
+        try:
+            file = await trio.open_file(self.pool.place(name), "rb")
+        except FileNotFoundError:
+            raise chains.missing(self.pool, name) from None
+
+        async def read() -> AsyncGenerator[bytes]:
+            while data := await file.read(MIB):
+                yield data
+
+        async with file, contextlib.aclosing(read()) as chunks:
+            yield chunks
+
+    async def stage(
+        self,
+        name: str,
+        chunks: AsyncIterable[bytes],
+        stored_bytes: int,
+        *,
+        backing: str = "",
+        image: Image | None = None,
+    ) -> StagedVolume:
+        place = self.pool.new_place()
+        path = place / os.path.basename(name)
+        is_disk = path.suffix == ".qcow2"
+        came = await receive(self._pools, self.pool, chunks, path.name, size=stored_bytes)
+        try:
+            async with self._changing():
+                await trio.Path(place).mkdir(0o700)
+                await trio.Path(came.path).rename(path)
+                if is_disk:
+                    await self._rebase_received(path, name, backing, image)
+        except BaseException:
+            await files.remove_tree(place)
+            raise
+
+        async def give_name() -> None:
+            async with self._changing():
+                await trio.to_thread.run_sync(
+                    partial(publish, self.pool, path, name, written=is_disk)
+                )
+            await files.remove_tree(place)
+
+        return StagedVolume(give_name, partial(files.remove_tree, place))
+
+    async def _rebase_received(
+        self, path: Path, name: str, backing: str, image: Image | None
+    ) -> None:
+        what = "receive a snapshot's overlay"
+        if (await trio.to_thread.run_sync(qcow2.read_header, path)).has_data_file:
+            raise VmInvalidError(f"cannot {what}", why="its data is in an external file")
+        rename = partial(qemu_img.rebase, path, checked=False, what=what)
+        if backing or image is None:
+            await rename(backing and chains.reference(name, backing), format="qcow2")
+        elif image.pool == self.pool.name:
+            await rename(chains.reference(name, image_file(image)), format=image.format)
+        else:
+            await rename(str(await self._image_path(image)), format=image.format)
+            await self._pools.require(self.pool, image.file_bytes, f"a copy of image {image.name}")
+            await qemu_img.rebase(path, "", format="", what=what)
+
+    async def read_file(self, name: str) -> bytes:
+        try:
+            return await trio.Path(self.pool.place(name)).read_bytes()
+        except FileNotFoundError:
+            raise chains.missing(self.pool, name) from None
+
+    async def write_file(self, name: str, content: bytes) -> None:
+        async with self._changing(), files.creating(self.pool, name, replace=True) as path:
+            await trio.Path(path).write_bytes(content)

@@ -1,0 +1,73 @@
+"""Creating and deleting the files of a directory pool, durably."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import shutil
+from collections.abc import AsyncIterator, Iterable
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from novacron.durable import remove_durably
+from novacron.vm.errors import VmCapacityError, VmUnavailableError
+from novacron.vm.storage.pools import Pool, Pools, publish
+
+
+@contextlib.asynccontextmanager
+async def changing(pools: Pools, pool: Pool) -> AsyncIterator[None]:
+    """:meth:`Pools.changing`, with the file system's errors as errors of the pool."""
+    try:
+        async with pools.changing(pool):
+            yield
+    except OSError as exc:
+        full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
+        raise (VmCapacityError if full else VmUnavailableError)(
+            f"cannot write to the pool {pool.name}",
+            why=f"{exc.filename or pool.path}: {exc.strerror}",
+            remedy="free space there, then try again" if full else "run `novacron pool check`",
+        ) from exc
+
+
+@contextlib.asynccontextmanager
+async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIterator[Path]:
+    """Where to write the file that gets *name* if the block succeeds. It lies as deep in the pool as its final
+    place, so that ``../../images/FILE`` resolves from there too.
+
+    Raises VmConflictError: the name is taken, and *replace* is false.
+    """
+    place = pool.new_place()
+    await trio.to_thread.run_sync(place.mkdir, 0o700)
+    try:
+        path = place / os.path.basename(name)
+        yield path
+        await trio.to_thread.run_sync(
+            partial(publish, pool, path, name, written=True, replace=replace)
+        )
+    finally:
+        await remove_tree(place)
+
+
+async def remove_tree(path: Path) -> None:
+    with trio.CancelScope(shield=True):
+        await trio.to_thread.run_sync(partial(shutil.rmtree, path, ignore_errors=True))
+
+
+async def remove(pool: Pool, name: str) -> None:
+    await trio.to_thread.run_sync(remove_durably, pool.place(name))
+
+
+async def used_bytes(pool: Pool, names: Iterable[str]) -> int:
+    paths = [pool.place(name) for name in names]
+
+    def add_up() -> int:
+        total = 0
+        for path in paths:
+            with contextlib.suppress(OSError):
+                total += os.stat(path).st_blocks * 512
+        return total
+
+    return await trio.to_thread.run_sync(add_up)

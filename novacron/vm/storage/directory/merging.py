@@ -1,0 +1,331 @@
+"""Frees the space of overlays that no disk and no snapshot names.
+
+A file with a single overlay is merged with it, in place and in the direction that copies less: a *commit* writes
+the overlay into the file below, a *stream* fills the overlay from it. Either leaves the content of every needed
+volume unchanged at every moment. A file with several overlays stays, since they share it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection, Mapping
+from functools import partial
+
+import trio
+
+from novacron.durable import fsync_directory
+from novacron.record import Record
+from novacron.text import readable
+from novacron.units import MIB
+from novacron.vm.errors import VmCapacityError, VmConflictError
+from novacron.vm.storage import block_nodes, qemu_img
+from novacron.vm.storage.block_nodes import RunningVm
+from novacron.vm.storage.directory import block_jobs, chains, files, qcow2
+from novacron.vm.storage.driver import VolumeOwner
+from novacron.vm.storage.pools import Pool, Pools, sync
+from novacron.vm.storage.qemu_img import Progress
+
+MARKER = ".merged"
+"""Ends the name of an empty file beside an overlay whose content is in its backing file. Once no record names the
+overlay, it is deleted; the marker carries that over a crash."""
+CHEAP_STREAM_BYTES = 256 * MIB
+"""A live commit renames a snapshot's volume, which is not worth it to save copying this much."""
+WHAT = "merge overlays"
+
+
+class Merge(Record):
+    """Nothing needs *lower* except its only overlay, *upper*."""
+
+    lower: str
+    upper: str
+
+
+def overlays_of(tree: Mapping[str, str]) -> dict[str, list[str]]:
+    """*tree* maps each file to its backing file; this is the reverse."""
+    overlays: dict[str, list[str]] = {name: [] for name in tree}
+    for name, backing in tree.items():
+        if backing in overlays:
+            overlays[backing].append(name)
+    return overlays
+
+
+def plan_deletions(
+    tree: Mapping[str, str], needed: Collection[str], discarded: Collection[str]
+) -> list[str]:
+    """The *discarded* files without overlays and the files that only they use. Lowest first: after an
+    interruption the rest is still found from above. Pure."""
+    overlays, found = overlays_of(tree), []
+    for name in sorted(discarded):
+        while name in overlays and name not in needed and not overlays[name]:
+            found.append(name)
+            del overlays[name]
+            if tree[name] in overlays:
+                overlays[tree[name]].remove(name)
+            name = tree[name]
+    return found[::-1]
+
+
+def plan_merges(tree: Mapping[str, str], needed: Collection[str]) -> list[Merge]:
+    """The merges that are possible now. An overlay that no record knows is never touched. Pure."""
+    overlays = overlays_of(tree)
+    return [
+        Merge(lower, uppers[0])
+        for lower, uppers in sorted(overlays.items())
+        if lower not in needed
+        and len(uppers) == 1
+        and (uppers[0] in needed or len(overlays[uppers[0]]) > 1)
+    ]
+
+
+def marked(pool: Pool, directory: str) -> set[str]:
+    """The overlays with a marker. Blocks."""
+    markers = pool.place(directory).glob(f"*{MARKER}")
+    return {f"{directory}/{path.name.removesuffix(MARKER)}" for path in markers}
+
+
+class Merger:
+    """Works on the files of one VM in one pool."""
+
+    def __init__(
+        self,
+        pools: Pools,
+        pool: Pool,
+        directory: str,
+        owner: VolumeOwner,
+        progress: Progress | None,
+    ) -> None:
+        self._pools = pools
+        self._pool = pool
+        self._directory = directory
+        self._owner = owner
+        self._progress = progress
+        self._handed_down: set[str] = set()
+        self._tree: dict[str, str] = {}
+        self._nodes: dict[str, str] = {}
+        """The files that the VM's QEMU has open, with their block nodes."""
+
+    async def run(self, discarded: Collection[str], *, delete_only: bool) -> None:
+        while True:
+            await self._delete(discarded)
+            if delete_only:
+                return
+            refusal = None
+            for merge in plan_merges(self._tree, self._owner.needed()):
+                try:
+                    await self._merge(merge)
+                    break
+                except _NoRoomError as exc:
+                    # Another merge may free the space.
+                    refusal = exc
+            else:
+                if refusal is not None:
+                    raise refusal
+                return
+
+    async def follow_qemu(self, written: Collection[str]) -> None:
+        """See :meth:`PoolDriver.reconcile`."""
+        await self._read()
+        for name in written:
+            backing = self._tree.get(name, "")
+            unopened = not self._nodes.keys() & overlays_of(self._tree).get(backing, ())
+            if backing in self._nodes and unopened and backing not in self._owner.needed():
+                await self._hand_down(Merge(backing, name))
+        if self._handed_down:
+            await self._delete(())
+
+    async def _read(self) -> None:
+        self._tree = await trio.to_thread.run_sync(chains.read_tree, self._pool, self._directory)
+        guest = self._owner.guest
+        opened = await block_nodes.open_files(guest) if guest is not None else {}
+        names = {*self._tree, *await trio.to_thread.run_sync(self._images)}
+        paths = {name: block_nodes.file_key(self._pool.place(name)) for name in names}
+        self._nodes = {name: opened[path] for name, path in paths.items() if path in opened}
+
+    def _images(self) -> list[str]:
+        roots = [name for name, backing in self._tree.items() if not backing]
+        references = {name: qcow2.read_header(self._pool.place(name)).backing for name in roots}
+        return [chains.resolve(name, one) for name, one in references.items() if one]
+
+    async def _delete(self, discarded: Collection[str]) -> None:
+        await self._read()
+        committed = await trio.to_thread.run_sync(marked, self._pool, self._directory)
+        doomed = plan_deletions(
+            self._tree, self._owner.needed(), {*discarded, *committed, *self._handed_down}
+        )
+        if (guest := self._owner.guest) is not None and self._nodes.keys() & doomed:
+            for name in reversed(doomed):
+                if name in self._nodes:
+                    await block_jobs.close(guest, self._nodes[name])
+            await self._read()
+        for name in doomed:
+            await self._check_unused(name)
+        for name in doomed:
+            await files.remove(self._pool, name)
+            del self._tree[name]
+        for name in committed:
+            await files.remove(self._pool, name + MARKER)
+
+    async def _check_unused(self, name: str) -> None:
+        """The records may be stale; a process that has the file open is the better witness."""
+        path = self._pool.place(name)
+        if name in self._nodes or await trio.to_thread.run_sync(qcow2.is_in_use, path):
+            raise VmConflictError(
+                f"cannot delete the overlay {name}",
+                why="a QEMU process has it open",
+                remedy="`novacron pool check` compares the records with the files",
+            )
+
+    async def _merge(self, merge: Merge) -> None:
+        lower, upper = merge
+        guest = self._owner.guest
+        if guest is None or lower not in self._nodes:
+            await self._check_unused(lower)
+            commit = await self._should_commit(merge)
+            await (self._commit_offline if commit else self._stream_offline)(merge)
+        elif upper not in self._nodes:
+            # The guest writes to a file that the record does not name.
+            raise VmConflictError(
+                f"cannot {WHAT} of {guest.name}",
+                why=f"its QEMU has {lower} open, but not its overlay {upper}",
+                remedy=f"novacron vm restart {guest.name}",
+            )
+        else:
+            active = not self._nodes.keys() & overlays_of(self._tree)[upper]
+            commit = await self._should_commit(merge, 0 if active else CHEAP_STREAM_BYTES)
+            async with block_jobs.cancelled_on_error(guest):
+                if not commit:
+                    await self._stream_live(guest, merge)
+                elif active:
+                    await self._commit_active(guest, merge)
+                else:
+                    await self._commit_live(guest, merge)
+
+    async def _should_commit(self, merge: Merge, stream_up_to_bytes: int = 0) -> bool:
+        """Raises _NoRoomError before anything is written: a merge that fills the pool would pause its guests."""
+        lower, upper = (self._pool.place(name) for name in merge)
+        lower_bytes, upper_bytes = [await files.used_bytes(self._pool, [name]) for name in merge]
+        free_bytes = (await self._pools.space(self._pool)).free_bytes
+        commit = lower_bytes >= max(upper_bytes, stream_up_to_bytes)
+        if 2 * (upper_bytes if commit else lower_bytes) <= free_bytes:
+            return commit
+        growth = qcow2.growth_bytes
+        by_commit = await trio.to_thread.run_sync(partial(growth, upper, lower, overwrite=True))
+        by_stream = await trio.to_thread.run_sync(partial(growth, lower, upper, overwrite=False))
+        if min(by_commit, by_stream) > free_bytes:
+            raise _NoRoomError(
+                f"there is too little space to {WHAT} in the pool {self._pool.name}",
+                why=f"the merge needs {readable(min(by_commit, by_stream))} until it ends, and "
+                f"{readable(free_bytes)} are free",
+                remedy="free that much; the merge is retried by itself",
+            )
+        return by_commit <= by_stream
+
+    async def _backing_of(self, name: str) -> tuple[str, str]:
+        """The backing file of *name*, relative to the pool, and its format."""
+        header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.place(name))
+        return chains.resolve(name, header.backing), header.backing_format or "qcow2"
+
+    # --- Files that no QEMU has open ---------------------------------------------------------------
+
+    async def _commit_offline(self, merge: Merge) -> None:
+        lower, upper = (self._pool.place(name) for name in merge)
+        await openable(self._pool, merge.upper)
+        await qemu_img.commit(upper, what=WHAT, progress=self._progress)
+
+        def replace_upper() -> None:
+            # The merged file takes the overlay's name, so no record and no other overlay changes.
+            sync(lower)
+            os.rename(lower, upper)
+            fsync_directory(upper.parent)
+
+        await trio.to_thread.run_sync(replace_upper)
+
+    async def _stream_offline(self, merge: Merge) -> None:
+        await openable(self._pool, merge.upper)
+        backing, format = await self._backing_of(merge.lower)
+        upper = self._pool.place(merge.upper)
+        reference = backing and chains.reference(merge.upper, backing)
+        await qemu_img.rebase(
+            upper, reference, format=format, in_use=True, what=WHAT, progress=self._progress
+        )
+        await trio.to_thread.run_sync(sync, upper)
+        await files.remove(self._pool, merge.lower)
+
+    # --- Under a running guest ---------------------------------------------------------------------
+
+    async def _stream_live(self, guest: RunningVm, merge: Merge) -> None:
+        arguments = {"device": self._nodes[merge.upper]}
+        if backing := (await self._backing_of(merge.lower))[0]:
+            reference = chains.reference(merge.upper, backing)
+            arguments |= {"base-node": self._nodes[backing], "backing-file": reference}
+        await block_jobs.copy(guest, "block-stream", arguments, self._progress)
+        await block_jobs.flush(guest, self._nodes[merge.upper])
+        await block_jobs.finish(guest, self._nodes[merge.lower])
+        await trio.to_thread.run_sync(sync, self._pool.place(merge.upper))
+        await files.remove(self._pool, merge.lower)
+
+    async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
+        """The guest writes to the overlay. It is paused from the moment that both files are equal until the
+        record names the one that it writes to next."""
+        lower, upper = (self._nodes[name] for name in merge)
+        arguments = {"device": upper, "base-node": lower}
+        await block_jobs.copy(guest, "block-commit", arguments, self._progress)
+        async with self._owner.paused():
+            await block_jobs.complete(guest)
+            await block_jobs.finish(guest, upper)
+            await self._hand_down(merge)
+        await guest.learn_disks()
+
+    async def _commit_live(self, guest: RunningVm, merge: Merge) -> None:
+        """The overlay belongs to a snapshot. QEMU reopens files by name, so the merged file keeps its own, and the
+        record follows as soon as the two are equal."""
+        overlays = overlays_of(self._tree)
+        top = merge.upper
+        while opened := [name for name in overlays[top] if name in self._nodes]:
+            top = opened[0]
+        reference = chains.reference(merge.upper, merge.lower)
+        arguments = {
+            "device": self._nodes[top],
+            "top-node": self._nodes[merge.upper],
+            "base-node": self._nodes[merge.lower],
+            "backing-file": reference,
+        }
+        await block_jobs.copy(guest, "block-commit", arguments, self._progress)
+        await block_jobs.flush(guest, self._nodes[merge.lower])
+        await self._hand_down(merge)
+        await block_jobs.finish(guest, self._nodes[merge.upper])
+        for name in overlays[merge.upper]:
+            path = self._pool.place(name)
+            if name not in self._nodes:
+                await qemu_img.rebase(path, reference, format="qcow2", checked=False, what=WHAT)
+            await trio.to_thread.run_sync(sync, path)
+
+    async def _hand_down(self, merge: Merge) -> None:
+        """Both files have the same content: record the lower one, and leave the overlay to :meth:`_delete`."""
+
+        def mark() -> None:
+            # Without a marker, as in a pool with no inode left, a crash only leaves an orphan.
+            with contextlib.suppress(OSError):
+                self._pool.place(merge.upper + MARKER).touch()
+                fsync_directory(self._pool.place(self._directory))
+
+        await trio.to_thread.run_sync(mark)
+        await self._owner.rename(merge.upper, merge.lower)
+        self._handed_down.add(merge.upper)
+
+
+class _NoRoomError(VmCapacityError):
+    """A merge was not begun."""
+
+
+async def openable(pool: Pool, name: str) -> list[chains.Link]:
+    """The checked chain of *name*, after repairing the backing names of its files that no QEMU has open."""
+
+    def repair() -> list[chains.Link]:
+        links = chains.read_chain(pool, name)
+        for link in chains.to_shorten(pool, links):
+            qcow2.strip_backing_prefix(pool.place(link.name), chains.long_prefix(link.name))
+        return links
+
+    return await trio.to_thread.run_sync(repair)

@@ -1,0 +1,158 @@
+"""Reads the header and tables of qcow2 files. All of it blocks.
+
+qemu-img would start a process for each file, and open its whole backing chain.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+from pathlib import Path
+from typing import BinaryIO
+
+from novacron.record import Record
+from novacron.units import MIB
+from novacron.vm.errors import VmInvalidError
+
+_HEADER = struct.Struct(">4sIQIIQIIQ24xQ")
+_BACKING_FIELDS = struct.Struct(">QI")
+_BACKING_FIELDS_OFFSET = 8
+_EXTENSION = struct.Struct(">II")
+_BACKING_FORMAT_EXTENSION = 0xE2792ACA
+_DATA_FILE, _EXTENDED_L2 = 4, 16
+_OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
+_COMPRESSED, _ZERO = 1 << 62, 1
+_MAX_NAME_BYTES = 1023
+_MAX_L1_BYTES = 32 * MIB
+_LOCK = struct.Struct("hhqqi4x")
+_QEMU_LOCK_BYTES = (100, 200)
+"""Start and length of the range in which each QEMU process locks the files that it has open."""
+
+
+class Header(Record):
+    size_bytes: int
+    backing: str
+    """The backing file as this file names it; empty if it has none."""
+    backing_format: str
+    backing_offset: int
+    cluster_bytes: int
+    l1_offset: int
+    l1_entries: int
+    features: int
+
+    @property
+    def has_data_file(self) -> bool:
+        return bool(self.features & _DATA_FILE)
+
+
+def read_header(path: Path) -> Header:
+    """Raises OSError; VmInvalidError: it is no qcow2 file."""
+    with open(path, "rb") as file:
+        return _header(file, path)
+
+
+def _header(file: BinaryIO, path: Path) -> Header:
+    head = os.pread(file.fileno(), 4096, 0).ljust(4096, b"\0")
+    magic, version, offset, length, bits, size, _, l1_entries, l1_offset, features = (
+        _HEADER.unpack_from(head)
+    )
+    if (
+        magic != b"QFI\xfb"
+        or not 9 <= bits <= 21
+        or (offset and (offset > 1 << bits or length > _MAX_NAME_BYTES))
+        or l1_entries * 8 > _MAX_L1_BYTES
+    ):
+        raise VmInvalidError(
+            f"cannot read the disk file {path}",
+            why="its qcow2 header is damaged",
+            remedy="restore it from a backup; `novacron pool check` names the VM",
+        )
+    backing = os.fsdecode(os.pread(file.fileno(), length, offset)) if offset else ""
+    format, at = "", int.from_bytes(head[100:104]) if version >= 3 else 72
+    while backing and at + _EXTENSION.size <= min(offset, len(head)):
+        kind, count = _EXTENSION.unpack_from(head, at)
+        at += _EXTENSION.size
+        if kind == _BACKING_FORMAT_EXTENSION:
+            format = head[at : at + count].decode(errors="replace")
+        if kind in (0, _BACKING_FORMAT_EXTENSION):
+            break
+        at += -(-count // 8) * 8
+    features = features if version >= 3 else 0
+    return Header(size, backing, format, offset, 1 << bits, l1_offset, l1_entries, features)
+
+
+def strip_backing_prefix(path: Path, prefix: str) -> bool:
+    """Remove *prefix* from the backing file's name. False: a QEMU process has the file open.
+
+    The header is pointed at the end of the name that is there. That is one write within the first sector, so a
+    crash leaves the old name or the new one.
+    """
+    with open(path, "r+b") as file:
+        if _locked(file, fcntl.F_OFD_SETLK):
+            return False
+        header = _header(file, path)
+        if header.backing.startswith(prefix):
+            skipped = len(os.fsencode(prefix))
+            length = len(os.fsencode(header.backing)) - skipped
+            fields = _BACKING_FIELDS.pack(header.backing_offset + skipped, length)
+            os.pwrite(file.fileno(), fields, _BACKING_FIELDS_OFFSET)
+            os.fdatasync(file.fileno())
+    return True
+
+
+def is_in_use(path: Path) -> bool:
+    """Whether a QEMU process, on any host that shares its locks, has the file open."""
+    try:
+        with open(path, "rb") as file:
+            return _locked(file, fcntl.F_OFD_GETLK)
+    except FileNotFoundError:
+        return False
+
+
+def _locked(file: BinaryIO, command: int) -> bool:
+    request = _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, *_QEMU_LOCK_BYTES, 0)
+    try:
+        found = fcntl.fcntl(file, command, request)
+    except OSError as exc:
+        # Any other error: the file system has no locks, and QEMU holds none either.
+        return exc.errno in (errno.EAGAIN, errno.EACCES)
+    return command == fcntl.F_OFD_GETLK and _LOCK.unpack(found)[0] != fcntl.F_UNLCK
+
+
+def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
+    """How much *target* grows when the clusters of *source* are copied into it. *overwrite*: also those that
+    it has, as a commit does."""
+    with open(source, "rb") as source_file, open(target, "rb") as target_file:
+        ours, theirs = _header(source_file, source), _header(target_file, target)
+        cluster = ours.cluster_bytes
+        if cluster != theirs.cluster_bytes or (ours.features | theirs.features) & _EXTENDED_L2:
+            return os.fstat(source_file.fileno()).st_size
+        target_tables = _table(target_file, theirs.l1_offset, theirs.l1_entries)
+        clusters = 0
+        for index, entry in enumerate(_table(source_file, ours.l1_offset, ours.l1_entries)):
+            if not (offset := entry & _OFFSET_MASK):
+                continue
+            other = target_tables[index] & _OFFSET_MASK if index < len(target_tables) else 0
+            clusters += not other
+            new = _table(source_file, offset, cluster // 8)
+            old = _table(target_file, other, cluster // 8) if other else (0,) * len(new)
+            clusters += sum(
+                _has_data(one) and not (_is_writable(there) if overwrite else there)
+                for one, there in zip(new, old, strict=True)
+            )
+        return clusters * cluster
+
+
+def _table(file: BinaryIO, offset: int, entries: int) -> tuple[int, ...]:
+    data = os.pread(file.fileno(), entries * 8, offset & _OFFSET_MASK).ljust(entries * 8, b"\0")
+    return struct.unpack(f">{entries}Q", data)
+
+
+def _has_data(entry: int) -> bool:
+    return bool(entry & _COMPRESSED or (entry & _OFFSET_MASK and not entry & _ZERO))
+
+
+def _is_writable(entry: int) -> bool:
+    return bool(entry & _OFFSET_MASK and not entry & _COMPRESSED)

@@ -1,0 +1,19 @@
+"""The registry of pool drivers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from novacron.vm.storage.directory.driver import DirectoryDriver
+from novacron.vm.storage.driver import PoolDriver
+from novacron.vm.storage.pools import Pools
+
+DRIVERS: Final[dict[str, type[PoolDriver]]] = {
+    "directory": DirectoryDriver,
+}
+
+
+def driver_for(pools: Pools, name: str) -> PoolDriver:
+    """The driver of the pool *name*. Raises VmNotFoundError: there is no such pool."""
+    pool = pools.get(name)
+    return DRIVERS[pool.driver](pools, pool)

@@ -1,0 +1,169 @@
+"""What every pool driver promises. Content is read and written through QEMU's block layer alone."""
+
+from __future__ import annotations
+
+import pytest
+
+from novacron.units import MIB
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.storage.volumes import Volume, directory_of, new_name
+from tests.vm.disk_files import CONTENT
+from tests.vm.storage.volume_owner import VM, Owner
+
+CASES = []
+
+
+def case(function):
+    CASES.append(function)
+    return function
+
+
+@case
+async def a_volume_is_created_once_and_deleted_any_number_of_times(driver, image):
+    name = new_name(VM, "root")
+    assert name != new_name(VM, "root")
+    with pytest.raises(VmInvalidError):
+        await driver.create(name, 0)
+    assert await driver.create(name, 5 * MIB + 1) == 6 * MIB
+    with pytest.raises(VmConflictError):
+        await driver.create(name, MIB)
+    assert (await driver.info(name)).size_bytes == 6 * MIB
+    assert await driver.list_volumes(VM) == {name: ""}
+    for _ in range(2):
+        await driver.delete(name)
+    assert not await driver.exists(name)
+    assert await driver.used_bytes([name]) == 0
+    with pytest.raises(VmNotFoundError):
+        await driver.info(name)
+
+
+@case
+async def a_clone_has_the_content_of_its_image(driver, image):
+    owner = Owner(driver)
+    with pytest.raises(VmInvalidError):
+        await driver.create_from_image(owner.disk, image, image.size_bytes // 2)
+    assert await driver.create_from_image(owner.disk, image, 10 * MIB) == 10 * MIB
+    assert owner.content(owner.disk)[MIB : 2 * MIB] == CONTENT
+    if driver.capabilities.thin_clones:
+        assert await driver.used_bytes([owner.disk]) < MIB
+        assert await driver.image_users(image) == [VM]
+
+
+@case
+async def a_copy_outlives_its_original(driver, image):
+    owner = Owner(driver)
+    await driver.create_from_image(owner.disk, image)
+    owner.expected[owner.disk] = owner.content(owner.disk)
+    await owner.write(17, 1, 1)
+    await owner.snapshot()
+    await owner.write(40, 1, 2)
+    copies = {new_name("0b", "thin"): image, new_name("0b", "whole"): None}
+    for name, base in copies.items():
+        await driver.copy_from(name, Volume(driver.pool.name, owner.disk), base)
+    await driver.delete_vm(VM)
+    assert not await driver.has_vm(VM)
+    assert {owner.content(name) for name in copies} == {owner.expected[owner.disk]}
+
+
+@case
+async def a_volume_grows_and_never_shrinks(driver, image):
+    owner = await Owner(driver).create()
+    assert await driver.resize(owner.disk, 8 * MIB) == 8 * MIB
+    with pytest.raises(VmInvalidError):
+        await driver.resize(owner.disk, 6 * MIB)
+    async with owner.running() as guest:
+        await driver.resize(owner.disk, 12 * MIB, guest)
+        with pytest.raises(VmInvalidError):
+            await driver.resize(owner.disk, 10 * MIB, guest)
+    assert len(owner.content(owner.disk)) == 12 * MIB
+
+
+async def _delete_snapshots_in_any_order(owner):
+    for number, count in enumerate((30, 2, 40, 1)):
+        await owner.write(number, count, number + 1)
+        await owner.snapshot()
+    await owner.write(50, 1, 9)
+    for position in (1, 0, -2, 0):
+        snapshots = [name for name in owner.expected if name != owner.disk]
+        await owner.delete_snapshot(snapshots[position])
+        owner.check()
+        assert set(await owner.driver.list_volumes(VM)) == owner.needed()
+        assert not await owner.driver.has_unmerged(VM, owner.needed())
+    await owner.write(51, 1, 10)
+
+
+@case
+async def snapshots_of_a_stopped_vm_keep_their_content(driver, image):
+    owner = await Owner(driver).create()
+    await _delete_snapshots_in_any_order(owner)
+    owner.check()
+
+
+@case
+async def snapshots_of_a_running_vm_keep_their_content(driver, image):
+    owner = await Owner(driver).create()
+    async with owner.running():
+        await _delete_snapshots_in_any_order(owner)
+    owner.check()
+
+
+@case
+async def a_volume_that_no_record_knows_is_kept(driver, image):
+    owner = await Owner(driver).create()
+    await owner.snapshot()
+    await owner.write(0, 1, 1)
+    newer = owner.expected.pop(owner.disk)
+    await driver.merge_unneeded(VM, owner)
+    assert owner.content(owner.disk) == newer
+
+
+@case
+async def a_volume_in_use_is_not_deleted_whatever_the_record_says(driver, image):
+    owner = await Owner(driver).create()
+    stale = Owner(driver)
+    async with owner.running():
+        with pytest.raises(VmConflictError):
+            await driver.merge_unneeded(VM, stale, [owner.disk])
+    owner.check()
+
+
+@case
+async def the_record_follows_a_guest_that_was_never_switched(driver, image):
+    owner = await Owner(driver).create()
+    written = owner.disk
+    async with owner.running():
+        await owner.restore(written)
+        del owner.expected[written]
+        await owner.write(0, 1, 1)
+        await driver.reconcile(VM, owner, [owner.disk])
+    assert set(await driver.list_volumes(VM)) == {owner.disk} == {written}
+    owner.check()
+
+
+@case
+async def stored_bytes_arrive_as_the_same_volume(driver, image):
+    owner = await Owner(driver).create()
+    await owner.write(0, 2, 1)
+    lower = await owner.snapshot()
+    await owner.write(1, 2, 2)
+    backing = ""
+    for name in (lower, owner.disk):
+        copy, size = new_name("0b", "root"), (await driver.info(name)).stored_bytes
+        async with driver.read_stored(name) as chunks:
+            staged = await driver.stage(copy, chunks, size, backing=backing)
+        assert not await driver.exists(copy)
+        await staged.publish()
+        await staged.discard()
+        backing = copy
+    await driver.delete_vm(VM)
+    assert owner.content(copy) == owner.expected[owner.disk]
+
+
+@case
+async def a_state_file_is_replaced_whole(driver, image):
+    name = f"{directory_of(VM)}/variables.fd"
+    with pytest.raises(VmNotFoundError):
+        await driver.read_file(name)
+    for content in (b"the first", b"next"):
+        await driver.write_file(name, content)
+        assert await driver.read_file(name) == content

@@ -1,0 +1,99 @@
+"""Backing chains: long ones, those of earlier releases, and those that leave the pool."""
+
+import shutil
+import subprocess
+from itertools import pairwise
+
+import pytest
+
+from novacron.units import MIB
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.storage.directory import chains
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.volumes import Volume, new_name
+from tests.vm.disk_files import CONTENT, content, imported, qcow2_disk, qemu_img, ready_pools
+from tests.vm.storage.volume_owner import Owner
+
+OLD_VM = "11111111-2222-3333-4444-555555555555"
+
+
+async def old_chain(driver, length):
+    """As release ca96932b wrote it."""
+    owner = Owner(driver)
+    names = [f"machines/{OLD_VM}/root.{number:03}.qcow2" for number in range(length)]
+    owner.disk, owner.expected = names[0], {names[0]: owner.expected[owner.disk]}
+    await owner.create()
+    await owner.write(3, 1, 7)
+    second = driver.pool.place(names[1])
+    qemu_img("create", "-f", "qcow2", "-F", "qcow2", "-b", f"../../{names[0]}", second)
+    template = second.read_bytes()
+    for backing, name in pairwise(names[1:]):
+        driver.pool.place(name).write_bytes(template.replace(names[0].encode(), backing.encode()))
+    owner.disk, owner.expected = names[-1], {names[-1]: owner.expected[names[0]]}
+    return owner
+
+
+async def test_a_chain_that_is_too_long_to_open_is_repaired(driver):
+    owner = await old_chain(driver, 90)
+    with pytest.raises(subprocess.CalledProcessError):
+        owner.check()
+    async with owner.running():
+        await owner.write(4, 1, 8)
+    owner.check()
+
+
+async def test_only_its_own_qemu_repairs_a_chain_that_is_open(driver, monkeypatch):
+    owner = await old_chain(driver, 4)
+    async with owner.running() as guest:
+        monkeypatch.setattr(chains, "SAFE_PATH_BYTES", 0)
+        await driver.prepare(owner.disk)
+        assert len(chains.to_shorten(driver.pool, chains.read_chain(driver.pool, owner.disk))) == 3
+        await driver.prepare(owner.disk, guest)
+        assert not chains.to_shorten(driver.pool, chains.read_chain(driver.pool, owner.disk))
+        await owner.write(4, 1, 8)
+    owner.check()
+
+
+async def test_the_longest_chain_is_not_extended(driver):
+    owner = await old_chain(driver, driver.capabilities.max_chain_length - 1)
+    longest = new_name(OLD_VM, "root")
+    await driver.create_overlay(longest, owner.disk)
+    with pytest.raises(VmConflictError):
+        await driver.create_overlay(new_name(OLD_VM, "root"), longest)
+
+
+@pytest.mark.slow
+async def test_a_running_vm_has_more_snapshots_than_qemu_can_name(driver):
+    owner = await Owner(driver).create()
+    async with owner.running():
+        for number in range(40):
+            await owner.write(number, 1, number + 1)
+            await owner.snapshot()
+        await owner.delete_snapshot(next(iter(owner.expected)))
+    owner.check()
+
+
+async def test_a_chain_that_leaves_the_pool_is_not_read(driver, tmp_path):
+    owner = await Owner(driver).create()
+    secret = tmp_path / "secret"
+    secret.write_bytes(CONTENT)
+    qemu_img(
+        "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, driver.pool.place(owner.disk)
+    )
+    with pytest.raises(VmInvalidError, match="secret"):
+        await driver.copy_from(new_name("0b", "root"), Volume("local", owner.disk))
+
+
+async def test_a_pool_can_be_moved_and_needs_no_other(data_directory, tmp_path):
+    (tmp_path / "there").mkdir()
+    pools = await ready_pools(data_directory, pools={"fast": str(tmp_path / "there")})
+    driver, overlays = driver_for(pools, "fast"), []
+    for pool in ("local", "fast"):
+        image = await imported(pools, qcow2_disk(tmp_path / f"{pool}.qcow2"), pool)
+        clone, overlay = new_name("0a", pool), new_name("0a", pool)
+        await driver.create_from_image(clone, image, 20 * MIB)
+        await driver.create_overlay(overlay, clone)
+        overlays.append(overlay)
+    shutil.rmtree(pools.get("local").path)
+    driver.pool.path.rename(tmp_path / "elsewhere")
+    assert {content(tmp_path / "elsewhere" / name) for name in overlays} == {CONTENT}

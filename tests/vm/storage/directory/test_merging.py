@@ -1,0 +1,145 @@
+"""Merging overlays changes no needed volume, wherever it is interrupted and however full the pool is."""
+
+import contextlib
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from novacron.vm.errors import VmCapacityError
+from novacron.vm.storage.directory import merging
+from novacron.vm.storage.pools import Space
+from tests.vm.storage.volume_owner import BLOCK, VM, Owner
+
+either_state = pytest.mark.parametrize("running", [False, True], ids=["stopped", "running"])
+
+
+class NodeDiedError(Exception):
+    pass
+
+
+@st.composite
+def trees(draw):
+    names = [str(number) for number in range(draw(st.integers(1, 8)))]
+    return {name: draw(st.sampled_from(["", *names[:at]])) for at, name in enumerate(names)}
+
+
+@given(trees(), st.data())
+def test_plans_keep_needed_and_unknown_overlays_and_leave_short_chains(tree, data):
+    some = st.sets(st.sampled_from(sorted(tree)))
+    needed, discarded = data.draw(some), data.draw(some)
+    unknown = set(tree) - set(tree.values()) - needed - discarded
+    # Each overlay wrote a block of its own, and one that all write.
+    blocks = {name: {name: name, "all": name} for name in tree}
+
+    def content(name):
+        return content(tree[name]) | blocks[name] if name else {}
+
+    before = {name: content(name) for name in needed | unknown}
+    for name in merging.plan_deletions(tree, needed, discarded):
+        del tree[name]
+    while merges := merging.plan_merges(tree, needed):
+        lower, upper = merges[0]
+        blocks[upper] = blocks[lower] | blocks[upper]
+        tree[upper] = tree.pop(lower)
+    assert {name: content(name) for name in before} == before
+    for name in set(tree) - needed:
+        assert list(tree.values()).count(name) > 1 or unknown
+
+
+def leave_free(monkeypatch, pools, free_bytes):
+    async def space(pool):
+        return Space(1 << 30, free_bytes)
+
+    monkeypatch.setattr(pools, "space", space)
+
+
+def state(owner, running):
+    return owner.running() if running else contextlib.nullcontext()
+
+
+@either_state
+async def test_overwritten_blocks_are_freed_without_any_free_space(
+    driver, pools, monkeypatch, running
+):
+    owner = await Owner(driver).create()
+    await owner.write(0, 40, 1)
+    oldest = await owner.snapshot()
+    await owner.write(0, 20, 2)
+    await owner.snapshot()
+    # A branch that QEMU does not have open follows the merge too.
+    written = owner.disk
+    await owner.restore(next(name for name in owner.expected if name not in (oldest, written)))
+    await owner.write(60, 1, 3)
+    before = await driver.used_bytes(owner.needed())
+    async with state(owner, running):
+        leave_free(monkeypatch, pools, 0)
+        await owner.delete_snapshot(oldest)
+    owner.check()
+    assert set(await driver.list_volumes(VM)) == owner.needed()
+    assert await driver.used_bytes(owner.needed()) <= before - 20 * BLOCK
+
+
+@either_state
+async def test_a_merge_that_does_not_fit_is_not_begun(driver, pools, monkeypatch, running):
+    owner = await Owner(driver).create()
+    await owner.write(0, 10, 1)
+    snapshot = await owner.snapshot()
+    await owner.write(20, 30, 2)
+    async with state(owner, running):
+        leave_free(monkeypatch, pools, 9 * BLOCK)
+        with pytest.raises(VmCapacityError):
+            await owner.delete_snapshot(snapshot)
+        assert await driver.has_unmerged(VM, owner.needed())
+        leave_free(monkeypatch, pools, 10 * BLOCK)
+        await driver.merge_unneeded(VM, owner)
+    owner.check()
+    assert list(await driver.list_volumes(VM)) == [owner.disk]
+
+
+@pytest.mark.parametrize("blocks", [(60, 9), (9, 60)], ids=["commit", "stream"])
+async def test_an_offline_merge_may_be_killed_at_any_time(driver, blocks):
+    owner = await Owner(driver).create()
+    await owner.write(0, blocks[0], 1)
+    snapshot = await owner.snapshot()
+    await owner.write(4, blocks[1], 2)
+    delay_seconds = 0.004
+    while len(await driver.list_volumes(VM)) > 1:
+        with trio.move_on_after(delay_seconds):
+            await owner.delete_snapshot(snapshot)
+        owner.check()
+        delay_seconds *= 1.5
+
+
+@pytest.mark.parametrize("recorded", [False, True])
+@pytest.mark.parametrize("active", [False, True])
+async def test_a_live_commit_may_be_interrupted_around_its_record(
+    driver, monkeypatch, active, recorded
+):
+    monkeypatch.setattr(merging, "CHEAP_STREAM_BYTES", 0)
+    owner = await Owner(driver).create()
+    await owner.write(0, 40, 1)
+    oldest = await owner.snapshot()
+    await owner.write(39, 2, 2)
+    if not active:
+        await owner.snapshot()
+    rename = owner.rename
+
+    async def fail(old, new):
+        if recorded:
+            await rename(old, new)
+        raise NodeDiedError
+
+    async with owner.running():
+        owner.rename = fail
+        with pytest.raises(NodeDiedError):
+            await owner.delete_snapshot(oldest)
+        owner.rename = rename
+        owner.check()
+        await driver.reconcile(VM, owner, [owner.disk])
+        await owner.write(40, 2, 3)
+        await driver.merge_unneeded(VM, owner)
+    owner.check()
+    files = {f"machines/{VM}/{path.name}" for path in driver.pool.machines.glob("*/*")}
+    assert files == owner.needed()
