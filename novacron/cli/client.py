@@ -257,7 +257,9 @@ class NodeClient:
         try:
             connection.connect()
             # A body that is refused before it is whole is answered all the same.
-            with suppress(BrokenPipeError, ConnectionResetError):
+            with suppress(
+                BrokenPipeError, ConnectionResetError, ssl.SSLEOFError, ssl.SSLZeroReturnError
+            ):
                 connection.request(method, target, content, headers)
             answer = connection.getresponse()
             body = answer.read(MAX_ANSWER + 1)

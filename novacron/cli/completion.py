@@ -36,6 +36,7 @@ _NAMED = {
     "novacron vm IMAGE": _IMAGES,
     "novacron image IMAGE": _IMAGES,
     "novacron vm POOL": ("pools", "name"),
+    "novacron pool POOL": ("pools", "name"),
     "novacron image POOL": ("pools", "name"),
     "novacron transfers ID": ("transfers", "id"),
     "novacron task TASK": ("tasks", "id"),

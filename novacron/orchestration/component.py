@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.migration.source import MigrationSource
     from novacron.orchestration.parts import Parts
     from novacron.orchestration.peers import Peers
+    from novacron.orchestration.pools.service import PoolService
     from novacron.orchestration.replication.replicas import Replicas
     from novacron.orchestration.scheduler.drains import Drains
     from novacron.orchestration.scheduler.rebalancer import Rebalancer
@@ -77,6 +78,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     machines: Machines
     images: Images
+    pool_service: PoolService
     tasks: Tasks
     learner: Learner
     events: Events
@@ -149,6 +151,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._node.warn(notice)
             log.warning(notice)
         self.machines, self.images = parts.machines, parts.images
+        self.pool_service = parts.pool_service
         self.tasks, self.events = parts.tasks, parts.events
         self.usage = parts.usage
         await self.failover.open()
@@ -263,6 +266,10 @@ class Orchestration(Announcer, ObservableComponent):
             return Health(
                 HealthState.HEALTHY, "virtual machines are looked for once the node is READY"
             )
+        assert self._parts is not None
+        pools = self._parts.pools
+        if absent := pools.absent(pool.name for pool in pools.all()):
+            return Health(HealthState.DEGRADED, f"{absent.what}: {absent.why}")
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
@@ -292,7 +299,7 @@ class Orchestration(Announcer, ObservableComponent):
     async def pools(self) -> JsonObject:
         """Where images and disks lie, and how much room there is."""
         assert self._parts is not None
-        return {"pools": await self._parts.pools_view()}
+        return {"pools": await self.pool_service.views()}
 
     async def capacity(self) -> JsonObject:
         """This host's capacity, the part that machines use, and its QEMU."""

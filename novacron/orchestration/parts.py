@@ -8,7 +8,6 @@ from typing import Any
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
@@ -24,6 +23,7 @@ from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.evidence import NodeEvidence
+from novacron.orchestration.pools.service import PoolService
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.replication.replica_index import ReplicaIndex
 from novacron.orchestration.replication.status import ReplicationStatus
@@ -137,7 +137,23 @@ class Parts:
             node_name,
             self.fence,
         )
-        self.images = Images(self.inventory, self.pools, self.tasks, self._other_image_users)
+        self.images = Images(
+            self.inventory,
+            self.pools,
+            self.tasks,
+            self._other_image_users,
+            self.hypervisor,
+            self.power,
+        )
+        self.pool_service = PoolService(
+            self.pools,
+            self.inventory,
+            self.tasks,
+            self.layers,
+            self.trash_store,
+            self.pool_sharing,
+            peers,
+        )
         self.migration = MigrationSource(
             self.inventory,
             self.pools,
@@ -169,6 +185,7 @@ class Parts:
             self.events, self.pools, self.inventory, self.tasks, self.power, self.fence
         )
         self.agent = Agent(
+            self.pools,
             self.inventory,
             self.hypervisor,
             self.power,
@@ -227,22 +244,3 @@ class Parts:
             "running": len(self.power.guests),
             "images": len(self.inventory.images),
         }
-
-    async def pools_view(self) -> Sequence[JsonObject]:
-        """Where images and disks lie, and how much room there is; null where a pool cannot be asked."""
-        found = []
-        for pool in self.pools.all():
-            view: JsonObject = {
-                "name": pool.name,
-                "path": str(pool.path),
-                "shared": pool.shared,
-                "size_bytes": None,
-                "free_bytes": None,
-                "why": "",
-            }
-            try:
-                view.update((await self.pools.space(pool))._asdict())
-            except NovaCronError as exc:
-                view["why"] = str(exc)
-            found.append(view)
-        return found

@@ -329,6 +329,15 @@ class OfImage(Request):
     )
 
 
+class OfPool(Request):
+    pool: Reference = Field(description="The pool's name.")
+
+
+class CheckPools(Request):
+    pool: Reference | None = Field(None, description="Only this pool. Null: all.")
+    repair: bool = Field(False, description="Move orphans to the trash, and finish pending merges.")
+
+
 class ImportImage(Request):
     """An image to fetch from a web server."""
 

@@ -392,6 +392,15 @@ class DoctorStandIn:
         return findings.report("one", [("qemu", findings.ok("7.2.0")), ("kvm", found)])
 
 
+class PoolsStandIn:
+    async def accept(self, name: str) -> dict[str, Any]:
+        pool = {"name": name, "path": "/srv", "shared": False, "size_bytes": 9, "free_bytes": 3}
+        return pool | {"state": "available", "id": None, "why": ""}
+
+    async def check(self, name: str | None, *, repair: bool) -> dict[str, Any]:
+        return {"clean": True, "findings": []}
+
+
 class OrchestrationStandIn(InCluster):
     """Answers as the table of operations says."""
 
@@ -404,6 +413,7 @@ class OrchestrationStandIn(InCluster):
         self.migration = LeavingStandIn(self.told)
         self.drains = DrainsStandIn(self.told)
         self.doctor = DoctorStandIn()
+        self.pool_service = PoolsStandIn()
         self.replicas = ReplicasStandIn()
         self.images = ImagesStandIn(self.told)
         self.tasks = TasksStandIn()
@@ -419,9 +429,7 @@ class OrchestrationStandIn(InCluster):
         return {"running": 1, "stopped": 0}
 
     async def pools(self) -> dict[str, Any]:
-        pool = {"name": "local", "path": "/srv", "shared": False, "size_bytes": 9, "free_bytes": 3}
-        pool["why"] = ""
-        return {"pools": [pool]}
+        return {"pools": [await self.pool_service.accept("local")]}
 
     async def capacity(self) -> dict[str, Any]:
         return {

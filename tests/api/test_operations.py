@@ -40,6 +40,7 @@ async def call(client: httpx.AsyncClient, row: Operation) -> httpx.Response:
         vm="web",
         replica="db",
         image="debian-12",
+        pool="local",
         task=TASK_ID,
         snapshot="before",
         disk="data",

@@ -74,4 +74,4 @@ def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Pat
     assert [image["id"] for image in json.loads(novacron("image list --json"))["images"]] == [
         image["id"] for image in images
     ]
-    assert "web cannot be without it" in novacron(f"image delete {images[0]['name']}", fails=1)
+    assert "in use by web" in novacron(f"image delete {images[0]['name']}", fails=1)

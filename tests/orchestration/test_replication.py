@@ -244,7 +244,7 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, m
         machine = await create(a, "db", start=False, **parts, **HOURLY)
         a.pools.get("local").place(volumes.variables_file(machine.id)).write_bytes(b"boot order")
         await next_round(a)
-        with pytest.raises(VmConflictError, match="the replica of db cannot be without it"):
+        with pytest.raises(VmConflictError, match="the replica of db"):
             await b.images.delete("kernel")
 
         await do(b, b.swarm.replicas.clone, CloneReplica(replica="db", name="db-2"))

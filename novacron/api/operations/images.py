@@ -41,3 +41,14 @@ class Images(Group):
     async def pools(self, caller: Caller, request: Nothing) -> JsonObject:
         """The directories that disks and images lie in, and their space."""
         return await self._orchestration.pools()
+
+    @operation("pool.check", "POST /pools/check", answer="PoolReport")
+    async def check_pools(self, caller: Caller, request: requests.CheckPools) -> JsonObject:
+        """Compare records, backing chains and files, and name what is orphaned, missing or broken. Differences
+        are findings, not errors."""
+        return await self._orchestration.pool_service.check(request.pool, repair=request.repair)
+
+    @operation("pool.accept", "POST /pools/{pool}/accept", answer="Pool")
+    async def accept_pool(self, caller: Caller, request: requests.OfPool) -> JsonObject:
+        """Take a new or replaced directory for the pool. VMs whose files it lacks do not start."""
+        return await self._orchestration.pool_service.accept(request.pool)

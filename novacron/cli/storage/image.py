@@ -114,7 +114,7 @@ def import_image(args: argparse.Namespace) -> int:
 
     options = {"name": args.name, "pool": args.pool, "kind": args.kind}
     given = {option: value for option, value in options.items() if value}
-    if args.sha256:
+    if args.sha256 is not None:
         sums = Path(args.sha256).expanduser()
         text = (
             read_file(sums, "the sums").decode(errors="replace") if sums.is_file() else args.sha256

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.actions import add_group, add_node_action, add_shared_options
+from novacron.cli.actions import add_group, add_node_action, add_shared_options, part
 from novacron.cli.client import client_for
 from novacron.cli.output.progress import size
-from novacron.cli.output.tables import print_answer, table
+from novacron.cli.output.tables import cell, print_answer, table
 from novacron.cli.stored import Subparsers
+from novacron.cli.task_progress import FAILED
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``pool`` and its action."""
+    """Add ``pool`` and its actions."""
     actions = add_group(
         subparsers,
         "pool",
@@ -29,6 +30,32 @@ def register(subparsers: Subparsers) -> None:
         "List the pools, with the room they have.",
         [("novacron pool list --json", "for scripts")],
     )
+    check = add_node_action(
+        actions,
+        "check",
+        check_pools,
+        "compare the pools with the records",
+        "Compare records, backing chains and files, and name what is orphaned, missing or broken.\n"
+        "Exits with 1 if anything remains to be done.",
+        [
+            ("novacron pool check", "all pools; changes nothing"),
+            ("novacron pool check fast --repair", "clean up the pool fast"),
+        ],
+    )
+    check.add_argument("pool", nargs="?", metavar="POOL", help="only this pool")
+    check.add_argument(
+        "--repair", action="store_true", help="move orphans to the trash, and finish pending merges"
+    )
+    accept = add_node_action(
+        actions,
+        "accept",
+        accept_pool,
+        "take a new or replaced directory for a pool",
+        "Take the pool's directory as it is now, although it is not the one that the node knows.\n"
+        "Do not use this for a pool that is merely unmounted: new disks would land in the mount point.",
+        [("novacron pool accept fast", "after its disk was replaced")],
+    )
+    accept.add_argument("pool", metavar="POOL", help="its name")
     add_shared_options(actions)
 
 
@@ -40,8 +67,31 @@ def list_pools(args: argparse.Namespace) -> int:
             size(pool["size_bytes"]),
             size(pool["free_bytes"]),
             pool["shared"],
+            pool.get("state"),
             pool["path"],
         ]
         for pool in answer["pools"]
     ]
-    return print_answer(args, answer, table(("name", "size", "free", "shared", "path"), rows))
+    lines = [table(("name", "size", "free", "shared", "state", "path"), rows)]
+    lines += [cell(pool["why"]) for pool in answer["pools"] if pool["why"]]
+    return print_answer(args, answer, "\n".join(lines))
+
+
+def check_pools(args: argparse.Namespace) -> int:
+    report = client_for(args).post("pools/check", {"pool": args.pool, "repair": args.repair})
+    lines = []
+    for finding in report["findings"]:
+        where = "/".join(filter(None, (finding["pool"], finding["file"])))
+        lines.append(cell(f"{finding['kind']}: {where}: {finding['summary']}"))
+        done = "moved to the trash" if finding["kind"] == "orphan" else "repaired"
+        lines.append("  " + (done if finding["repaired"] else cell(finding["remedy"])))
+    print_answer(args, report, "\n".join(lines) or "records, backing chains and files agree")
+    return 0 if report["clean"] else FAILED
+
+
+def accept_pool(args: argparse.Namespace) -> int:
+    pool = client_for(args).post(f"pools/{part(args.pool)}/accept", None)
+    text = (
+        f"{pool['path']} is now the pool {pool['name']}; `novacron pool check` names what it lacks"
+    )
+    return print_answer(args, pool, cell(text))

@@ -27,6 +27,7 @@ from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
 from novacron.text import readable
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.storage.pool_identity import NotThePoolError
 from novacron.vm.storage.pools import Pool, Pools, Space
 
 LOW_SPACE_SHARE: Final = 0.05
@@ -46,7 +47,8 @@ async def check_pool(
         space = await pools.space(pool)
         await trio.to_thread.run_sync(_write_as_node, place, abandon_on_cancel=True)
     except (VmError, OSError) as exc:
-        await _remove(place)
+        if pools.status(pool).state != "absent":
+            await _remove(place)
         return await trio.to_thread.run_sync(_node_cannot_write, pool, exc, unit)
     try:
         if not await is_reachable(launcher):
@@ -89,6 +91,14 @@ async def _remove(place: Path) -> None:
 def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -> Finding:
     """Touches no file of the pool: its server may be gone."""
     cause = error if isinstance(error, OSError) else error.__cause__
+    if isinstance(cause, NotThePoolError):
+        return failed(
+            "pool.absent",
+            str(cause),
+            "mount its file system; only if the directory is new or was replaced on purpose, run "
+            f"`novacron pool accept {pool.name}`",
+            f"findmnt --target {shlex.quote(str(pool.path))}",
+        )
     number = cause.errno if isinstance(cause, OSError) else None
     path, user = shlex.quote(str(pool.path)), pwd.getpwuid(os.geteuid()).pw_name
     chown = f"chown {user}: {path}"

@@ -216,6 +216,11 @@ class Tasks:
         tasks = (entry.task for entry in self._entries.values())
         return [task for task in tasks if task.state not in ENDED and id in task.holds]
 
+    def unfinished(self) -> Sequence[Task]:
+        """The tasks that wait, run, or are not rolled back yet."""
+        tasks = (entry.task for entry in self._entries.values())
+        return [task for task in tasks if task.state not in ENDED or task.undo]
+
     def pending_rollback(self, id: str) -> Task | None:
         """The ended task that held the VM or image *id* and is not rolled back yet."""
         tasks = (entry.task for entry in self._entries.values())

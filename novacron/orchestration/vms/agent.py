@@ -26,6 +26,7 @@ from novacron.vm.qemu import error_log
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools, pools_of
 
 log = logging.getLogger("novacron.agent")
 
@@ -40,10 +41,14 @@ CONSOLE_BYTES = 4 * MIB
 """At least this much of a console's log is kept; at twice that its beginning goes."""
 TRIM_INTERVAL_SECONDS = 10.0
 
+WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
+"""The tasks that run on a VM although one of its pools is absent."""
+
 
 class Agent:
     def __init__(
         self,
+        pools: Pools,
         inventory: Inventory,
         hypervisor: Hypervisor,
         power: Power,
@@ -52,6 +57,7 @@ class Agent:
         settings: OrchestrationSettings,
         fence: Fence,
     ) -> None:
+        self._pools = pools
         self._inventory = inventory
         self._hypervisor = hypervisor
         self._power = power
@@ -79,6 +85,8 @@ class Agent:
                     with contextlib.suppress(KeyError):  # ended and forgotten meanwhile
                         await self._tasks.ended(earlier.id)
             await self._power.wait_automatic_start(id)
+            if (vm := self._inventory.machines.get(id)) and task.kind not in WITHOUT_POOL:
+                await self._pools.require_present(pools_of(vm, self._inventory.images))
         await then(task)
 
     # --- Full disks ------------------------------------------------------------------------------

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import AsyncIterable, Callable, Sequence
 from pathlib import Path
-
-import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.requests import ImportImage, ListImages
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Image, new_id
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.spec import Image, Stored, new_id
 from novacron.vm.storage import images
-from novacron.vm.storage.download import download
+from novacron.vm.storage.download import download, parse
+from novacron.vm.storage.formats import Kind
 from novacron.vm.storage.incoming import Received, receive
 from novacron.vm.storage.layers import standing_on
 from novacron.vm.storage.pools import Pools
@@ -23,23 +27,69 @@ ATTEMPTS = 3
 """Attempts at a download: a web server that hangs up is asked again."""
 
 
+class _NewImage(TaskArguments):
+    id: str
+    name: str = ""
+    kind: Kind | None = None
+    sha256: str = ""
+
+
+class _Upload(Stored):
+    """A :class:`Received` as it is stored."""
+
+    pool: str
+    path: Path
+    name: str
+    source: str
+    sha256: str
+    size_bytes: int
+
+
+class ImportTask(_NewImage):
+    KIND = "image.import"
+
+    received: _Upload
+
+
+class FetchTask(_NewImage):
+    KIND = "image.fetch"
+
+    url: str
+    pool: str
+    needs_credentials: bool = False
+    """Whether the URL had a login or a query, which are held in memory only."""
+
+
+class RemoveImage(UndoStep):
+    KIND = "remove_image"
+
+    id: str
+    pool: str
+
+
 class Images:
-    """The images of this node."""
+    """The images of this node. *other_users* names the replicas and trash entries that need an image."""
 
     def __init__(
         self,
         inventory: Inventory,
         pools: Pools,
         tasks: Tasks,
-        replica_users: Callable[[Image], list[str]],
+        other_users: Callable[[Image], list[str]],
+        hypervisor: Hypervisor,
+        power: Power,
     ) -> None:
-        self._replica_users = replica_users
         self._inventory = inventory
         self._pools = pools
         self._tasks = tasks
-        tasks.handle("image.import", self._import)
-        tasks.handle("image.fetch", self._fetch)
-        tasks.undo("remove_image", self._remove, safe_later=True)
+        self._other_users = other_users
+        self._hypervisor = hypervisor
+        self._power = power
+        self._secret_urls: dict[str, str] = {}
+        """By the id of their task."""
+        tasks.register(ImportTask, self._import)
+        tasks.register(FetchTask, self._fetch)
+        tasks.register_undo(RemoveImage, self._remove, safe_later=True)
 
     def list(self, wanted: ListImages) -> Sequence[JsonObject]:
         """By name."""
@@ -56,31 +106,44 @@ class Images:
         return image.model_dump(exclude={"file"}) | {"used_by": self._inventory.users(image.id)}
 
     async def delete(self, reference: str) -> JsonObject:
-        """Raises VmConflictError: machines need it."""
+        """Raises VmConflictError: it is in use. PoolUnavailableError: its pool is absent."""
         image = self._inventory.image(reference)
-        if users := self._inventory.users(image.id) + self._replica_users(image):
-            more = f" and {len(users) - 5} more" if len(users) > 5 else ""
-            raise VmConflictError(
-                f"cannot delete the image {image.name}",
-                why=f"{', '.join(users[:5])}{more} cannot be without it",
-                remedy="delete these machines first",
-            )
-        if busy := self._tasks.busy(image.id):
-            raise VmConflictError(
-                f"cannot delete the image {image.name}", why=f"a task works with it ({busy})"
-            )
         pool = self._pools.get(image.pool)
-        if pool.shared and (users := await standing_on(pool, images.image_file(image))):
-            raise VmConflictError(
-                f"cannot delete the image {image.name}",
-                why=f"machines of other nodes stand on it in the pool {pool.name}: "
-                + ", ".join(users[:5]),
-                remedy="delete these machines first, where they are",
-            )
-        # The record first: a file that stays takes space, a record without a file fails machines.
-        await self._inventory.drop_image(image.id)
-        await images.remove(pool, image.id)
+        async with self._pools.changing(pool):
+            _refuse_deletion(image, self._recorded_users(image) or await self._running_users(image))
+            if pool.shared:
+                ids = await standing_on(pool, images.image_file(image))
+                _refuse_deletion(image, [f"the VM {id} of another node" for id in ids])
+            # The record first: a file that stays takes space, a record without a file fails VMs.
+            await self._inventory.drop_image(image.id)
+            if users := self._recorded_users(image):  # One came while the record was removed.
+                await self._inventory.save_image(image)
+                _refuse_deletion(image, users)
+            await images.remove(pool, image.id)
         return {"deleted": image.id}
+
+    def _recorded_users(self, image: Image) -> list[str]:
+        # A VM that is still being placed names its images as the operator did.
+        named = re.compile(
+            rf'{image.id}|"(image|iso|kernel|initrd)": "({re.escape(image.name)}|{image.sha256})"',
+            re.IGNORECASE,
+        )
+        tasks = [
+            f"the task {task.kind} of {task.subject}"
+            for task in self._tasks.unfinished()
+            if named.search(json.dumps([task.holds, task.arguments]))
+        ]
+        return self._inventory.users(image.id) + self._other_users(image) + tasks
+
+    async def _running_users(self, image: Image) -> list[str]:
+        """A QEMU keeps the images that it started with, whatever its VM's record says by now."""
+        users = []
+        for id in tuple(self._power.guests):
+            if vm := self._inventory.machines.get(id):
+                running = await self._hypervisor.hardware(vm)
+                if image.id in (running.kernel, running.initrd, *(d.image for d in running.disks)):
+                    users.append(f"{vm.name} (until it stops)")
+        return users
 
     async def receive(
         self,
@@ -103,32 +166,41 @@ class Images:
             self._check_name(name)
         target = self._pools.get(pool or "local")
         received = await receive(self._pools, target, chunks, file_name or name, size=size)
-        return await self._tasks.submit(
-            "image.import",
-            name or images.name_of(received.source),
+        arguments = ImportTask.model_validate(
             {
-                "received": received._asdict() | {"path": str(received.path)},
-                "name": name,
-                "kind": kind,
-                "sha256": sha256,
                 "id": new_id(),
-            },
-            caller=caller,
+                "name": name,
+                "kind": kind or None,
+                "sha256": sha256,
+                "received": received._asdict(),
+            }
         )
+        subject = name or images.name_of(received.source)
+        return await self._tasks.enqueue(arguments, subject, caller=caller)
 
-    async def fetch(self, wanted: ImportImage, caller: str) -> Task:
-        """Get an image from a web server."""
-        self._pools.get(wanted.pool)
-        name = wanted.name or images.name_of(wanted.url)
+    async def fetch(self, request: ImportImage, caller: str) -> Task:
+        """Download an image from a web server."""
+        address = parse(request.url)
+        await self._pools.require_present([self._pools.get(request.pool).name])
+        name = request.name or images.name_of(request.url)
         self._check_name(name)
-        arguments = wanted.model_dump() | {
-            "name": name,
-            "sha256": images.read_sha256(wanted.sha256) if wanted.sha256 else "",
-            "id": new_id(),
-        }
-        return await self._tasks.submit(
-            "image.fetch", name, arguments, caller=caller, attempts=ATTEMPTS, resumes=True
+        arguments = FetchTask(
+            id=new_id(),
+            name=name,
+            kind=request.kind,
+            sha256=images.read_sha256(request.sha256) if request.sha256 else "",
+            url=address.shown,
+            pool=request.pool,
+            needs_credentials=bool(address.login) or "?" in address.target,
         )
+        task = await self._tasks.enqueue(
+            arguments, name, caller=caller, attempts=ATTEMPTS, resumes=True
+        )
+        unfinished = {one.id for one in self._tasks.unfinished()}
+        self._secret_urls = {id: url for id, url in self._secret_urls.items() if id in unfinished}
+        if arguments.needs_credentials:
+            self._secret_urls[task.id] = request.url
+        return task
 
     def _check_name(self, name: str) -> None:
         for image in self._inventory.images.values():
@@ -141,37 +213,43 @@ class Images:
 
     # --- Tasks -----------------------------------------------------------------------------------
 
-    async def _import(self, running: TaskContext) -> None:
-        received = dict(running.task.arguments["received"])
-        await self._accept(running, Received(**received | {"path": Path(received["path"])}))
+    async def _import(self, context: TaskContext, task: ImportTask) -> None:
+        await self._accept(context, task, Received(**task.received.model_dump()))
 
-    async def _fetch(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        pool = self._pools.get(arguments["pool"])
+    async def _fetch(self, context: TaskContext, task: FetchTask) -> None:
+        if task.needs_credentials and context.task.id not in self._secret_urls:
+            raise VmConflictError(
+                f"cannot resume the download of {task.url}",
+                why="the node restarted, and it never stores the login or query of a URL",
+                remedy="import the image again",
+            )
         received = await download(
             self._pools,
-            pool,
-            arguments["url"],
-            verified=bool(arguments["sha256"]),
-            progress=lambda done, total: running.progress("downloading", done, total, "bytes"),
+            self._pools.get(task.pool),
+            self._secret_urls.get(context.task.id, task.url),
+            verified=bool(task.sha256),
+            progress=lambda done, total: context.progress("downloading", done, total, "bytes"),
         )
-        await self._accept(running, received)
+        self._secret_urls.pop(context.task.id, None)
+        await self._accept(context, task, received)
 
-    async def _accept(self, running: TaskContext, received: Received) -> None:
-        arguments = running.task.arguments
-        running.progress("checking it")
-        await running.undo_with("remove_image", id=arguments["id"], pool=received.pool)
-        image = await images.accept(
-            self._pools,
-            received,
-            name=arguments["name"],
-            kind=arguments.get("kind"),
-            sha256=arguments["sha256"],
-            id=arguments["id"],
-        )
-        if not arguments["name"]:
+    async def _accept(self, context: TaskContext, task: _NewImage, received: Received) -> None:
+        context.progress("checking it")
+        async with self._pools.changing(self._pools.get(received.pool)):
+            await context.record_undo(RemoveImage(id=task.id, pool=received.pool))
+            image = await images.accept(
+                self._pools,
+                received,
+                name=task.name,
+                kind=task.kind,
+                sha256=task.sha256,
+                id=task.id,
+            )
+        if task.name:
+            self._check_name(task.name)
+        else:
             image = image.model_copy(update={"name": self._free_name(image.name)})
-        await running.commit(
+        await context.commit(
             self._inventory.image_changes(image),
             result={"id": image.id, "name": image.name, "sha256": image.sha256},
         )
@@ -185,7 +263,18 @@ class Images:
             free, number = f"{name[:58]}-{number}", number + 1
         return free
 
-    async def _remove(self, id: str, pool: str) -> None:
-        await images.remove(self._pools.get(pool), id)
-        with trio.CancelScope(shield=True):
-            await self._inventory.drop_image(id)
+    async def _remove(self, step: RemoveImage) -> None:
+        """The record is only ever stored together with the task's success, which drops this step."""
+        pool = self._pools.get(step.pool)
+        async with self._pools.changing(pool):
+            await images.remove(pool, step.id)
+
+
+def _refuse_deletion(image: Image, users: Sequence[str]) -> None:
+    if users:
+        more = f" and {len(users) - 5} more" if len(users) > 5 else ""
+        raise VmConflictError(
+            f"cannot delete the image {image.name}",
+            why=f"it is in use by {', '.join(users[:5])}{more}",
+            remedy="delete these first, or wait until they no longer need it",
+        )

@@ -223,6 +223,10 @@ class Inventory:
         self._images[image.id] = image
         self._on_change("image", image.id, image.name)
 
+    async def save_image(self, image: Image) -> None:
+        await self._records.apply(self.image_changes(image))
+        self.image_kept(image)
+
     async def drop_image(self, id: str) -> None:
         """Harmless when there is none."""
         await self._records.apply(Remove("image", id))

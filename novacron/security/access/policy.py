@@ -97,6 +97,8 @@ RULES: dict[str, Rule] = {
     "replica.delete": Rule(Role.OPERATOR, changes=True),
     "image.read": Rule(Role.VIEWER),
     "image.import": Rule(Role.OPERATOR, changes=True),
+    "pool.check": Rule(Role.OPERATOR, changes=True),
+    "pool.accept": Rule(Role.OPERATOR, changes=True),
     "image.delete": Rule(Role.OPERATOR, changes=True),
     "ml.read": Rule(Role.VIEWER),
     "ml.train": Rule(Role.OPERATOR, changes=True),

@@ -107,8 +107,8 @@ async def standing_on(pool: Pool, file: str) -> list[str]:
 
     def look() -> list[str]:
         found = set()
-        for path in pool.machines.glob("*/*.qcow2"):
-            with contextlib.suppress(FileNotFoundError):
+        for path in (*pool.machines.glob("*/*.qcow2"), *pool.path.glob("trash/*/*.qcow2")):
+            with contextlib.suppress(FileNotFoundError, struct.error):
                 if backing_name(path) == f"../../{file}":
                     found.add(path.parent.name)
         return sorted(found)

@@ -268,6 +268,8 @@ class Pool(Answer):
     name: str
     path: str
     shared: bool = Field(description="Whether all nodes mount it.")
+    state: str = Field(description="available; absent: not mounted; new: empty and never used.")
+    id: str | None = Field(description="The identity that the node expects in it.")
     size_bytes: int
     free_bytes: int
     why: str = Field(description="Why it cannot be used; else empty.")

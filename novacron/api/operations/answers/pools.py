@@ -1,0 +1,26 @@
+"""Answer records of a pool check."""
+
+from typing import Literal
+
+from pydantic import Field
+
+from novacron.api.operations.answers.answer import Answer
+
+
+class PoolFinding(Answer):
+    """One difference between a pool and the node's records."""
+
+    pool: str
+    kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
+    file: str = Field(description="Relative to the pool; empty if the whole pool is absent.")
+    vm: str | None = Field(description="The name of the VM that it belongs to.")
+    summary: str
+    remedy: str
+    repaired: bool
+
+
+class PoolReport(Answer):
+    """The result of a pool check."""
+
+    clean: bool = Field(description="Whether nothing was found, or all of it was repaired.")
+    findings: list[PoolFinding]

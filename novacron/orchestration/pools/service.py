@@ -1,0 +1,172 @@
+"""Operations on pools: list, accept, check and repair."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.pools.sharing import PoolSharing
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.vm.storage.layers import standing_on
+from novacron.vm.storage.pool_check import Finding, compare
+from novacron.vm.storage.pools import LOCAL, Pool, Pools, PoolUnavailableError
+
+MERGE_WAIT_SECONDS = 20.0
+"""How long a repair waits for its merges; a longer one continues as a task."""
+
+
+class PoolService:
+    def __init__(
+        self,
+        pools: Pools,
+        inventory: Inventory,
+        tasks: Tasks,
+        layers: Layers,
+        trash: TrashStore,
+        sharing: PoolSharing,
+        peers: Peers,
+    ) -> None:
+        self._pools = pools
+        self._inventory = inventory
+        self._tasks = tasks
+        self._layers = layers
+        self._trash = trash
+        self._sharing = sharing
+        self._peers = peers
+
+    async def views(self) -> list[JsonObject]:
+        return [await self._view(pool) for pool in self._pools.all()]
+
+    async def accept(self, name: str) -> JsonObject:
+        """Take the pool's directory as it is now. Raises VmNotFoundError, PoolUnavailableError."""
+        pool = self._pools.get(name)
+        await self._pools.accept(pool)
+        return await self._view(pool)
+
+    async def check(self, name: str | None = None, *, repair: bool = False) -> JsonObject:
+        """Compare one pool, or all, with the records. Raises VmNotFoundError."""
+        reported: list[tuple[Finding, bool]] = []
+        for pool in [self._pools.get(name)] if name else self._pools.all():
+            findings = left = await self._findings(pool)
+            if repair and findings:
+                await self._repair(pool, findings)
+                left = await self._findings(pool)
+            reported += [
+                (one, one not in left and not (repair and self._tasks.busy(one.owner)))
+                for one in dict.fromkeys(findings + left)
+            ]
+        return {
+            "clean": all(repaired for _, repaired in reported),
+            "findings": [self._finding_view(*one) for one in reported],
+        }
+
+    async def _view(self, pool: Pool) -> JsonObject:
+        view: JsonObject = {"size_bytes": None, "free_bytes": None, "why": ""}
+        try:
+            view.update((await self._pools.space(pool))._asdict())
+        except PoolUnavailableError as exc:
+            view["why"] = str(exc)
+        status = self._pools.status(pool)
+        return {
+            "name": pool.name,
+            "path": str(pool.path),
+            "shared": pool.shared,
+            "state": status.state,
+            "id": status.id or None,
+            **view,
+        }
+
+    def _finding_view(self, finding: Finding, repaired: bool) -> JsonObject:
+        view = finding._asdict()
+        vm = self._inventory.machines.get(view.pop("owner"))
+        return {**view, "vm": vm.name if vm else None, "repaired": repaired}
+
+    async def _findings(self, pool: Pool) -> list[Finding]:
+        try:
+            await self._pools.require_present([pool.name])
+            if not (first := await self._scan(pool)):
+                return []
+            found = await self._without_foreign(pool, first)
+            # A task may have begun and ended during the scan: only what shows twice counts.
+            second = set(await self._scan(pool))
+            await self._pools.require_present([pool.name])
+        except PoolUnavailableError as exc:
+            return [Finding(pool.name, "absent", "", "", exc.why, exc.remedy)]
+        return [finding for finding in found if finding in second]
+
+    async def _scan(self, pool: Pool) -> list[Finding]:
+        inventory = self._inventory
+        vms, images, claimed = dict(inventory.machines), dict(inventory.images), self._claimed()
+        findings = await self._pools.in_thread(
+            pool, partial(compare, list(vms.values()), list(images.values()))
+        )
+        claimed += self._claimed()
+        return [
+            finding
+            for finding in findings
+            if finding.owner not in claimed
+            and vms.get(finding.owner) is inventory.machines.get(finding.owner)
+            and images.get(finding.owner) is inventory.images.get(finding.owner)
+        ]
+
+    def _claimed(self) -> str:
+        """A text with the ids of all VMs and images whose files may differ from their records for now."""
+        tasks = [
+            (task.holds, task.arguments, [step.arguments for step in task.undo])
+            for task in self._tasks.unfinished()
+        ]
+        migrating = [
+            vm.id
+            for vm in self._inventory.machines.values()
+            if vm.move is not None and vm.move.state != "arrived"
+        ]
+        return json.dumps([tasks, migrating, [one.id for one in self._inventory.unreadable]])
+
+    async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
+        """Drop the orphans that another node may own, and images that are some disk's backing file."""
+        unowned = [
+            one
+            for one in findings
+            if one.kind == "orphan" and one.owner not in self._inventory.machines
+        ]
+        if unowned and await self._may_be_shared(pool):
+            foreign = set(unowned)
+        else:
+            foreign = {
+                one
+                for one in unowned
+                if one.file.startswith("images/") and await standing_on(pool, one.file)
+            }
+        return [one for one in findings if one not in foreign]
+
+    async def _may_be_shared(self, pool: Pool) -> bool:
+        """Also where vm.shared_pools omits the pool, or a node cannot tell."""
+        if pool.shared or pool.name == LOCAL:
+            return pool.shared
+        for node in self._peers.all():
+            try:
+                if await self._sharing.probe(node.id, pool.name):
+                    return True
+            except NovaCronError:
+                return True
+        return False
+
+    async def _repair(self, pool: Pool, findings: list[Finding]) -> None:
+        if orphans := [one.file for one in findings if one.kind == "orphan"]:
+            await self._trash.keep_orphans(pool.name, orphans)
+        unmerged = [one.owner for one in findings if one.kind == "unmerged"]
+        for id in unmerged:
+            if vm := self._inventory.machines.get(id):
+                await self._layers.merge_later(vm, ())
+        with trio.move_on_after(MERGE_WAIT_SECONDS):
+            for id in unmerged:
+                while active := self._tasks.active(id):
+                    await self._tasks.ended(active[0].id)

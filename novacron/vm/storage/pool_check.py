@@ -1,0 +1,163 @@
+"""Compares a pool's files and backing chains with the node's records. Reads only names and qcow2 headers."""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Literal
+
+from novacron.record import Record
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.images import image_file
+from novacron.vm.storage.layers import Layer, backing_name, needed, next_step
+from novacron.vm.storage.pools import Pool
+from novacron.vm.storage.volumes import directory_of, variables_file
+
+_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_RESTORE = "copy the file back from a backup; or restore a snapshot that does not need it"
+_TRASH = "`novacron pool check --repair` moves it to the trash"
+
+
+class Finding(Record):
+    pool: str
+    kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
+    file: str
+    """Relative to the pool."""
+    owner: str
+    """The id of the VM or image that the file belongs to, as far as that is known."""
+    summary: str
+    remedy: str
+
+
+def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Finding]:
+    """What differs in *pool* from the records of all the node's *vms* and *images*. Blocks.
+
+    Only ``machines/`` and ``images/`` are read: replicas, the trash and unfinished files have other owners.
+    """
+    found = [finding for vm in vms for finding in _compare_vm(vm, pool)]
+    for image in images:
+        if image.pool == pool.name:
+            found += _compare_image(image, pool)
+    vm_ids, image_ids = {vm.id for vm in vms}, {image.id for image in images}
+    for name in _names(pool, "machines"):
+        if name not in vm_ids and _ID.fullmatch(name):
+            summary = "no VM of this node owns this directory"
+            found.append(Finding(pool.name, "orphan", directory_of(name), name, summary, _TRASH))
+    for name in _names(pool, "images"):
+        id = name.partition(".")[0]
+        if id not in image_ids and _ID.fullmatch(id):
+            summary = "no image of this node owns this file"
+            found.append(Finding(pool.name, "orphan", f"images/{name}", id, summary, _TRASH))
+    return found
+
+
+def _compare_image(image: Image, pool: Pool) -> Iterator[Finding]:
+    file = image_file(image)
+    remedy = "copy the file back from a backup; or delete the image and import it again"
+    try:
+        size_bytes = pool.place(file).stat().st_size
+    except FileNotFoundError:
+        summary = f"the file of the image {image.name} is missing"
+        yield Finding(pool.name, "missing", file, image.id, summary, remedy)
+        return
+    if size_bytes != image.file_bytes:
+        summary = f"the image {image.name} has {size_bytes} bytes instead of {image.file_bytes}"
+        yield Finding(pool.name, "broken", file, image.id, summary, remedy)
+
+
+def _compare_vm(vm: Vm, pool: Pool) -> Iterator[Finding]:
+    volumes = {layer for layer in needed(vm) if layer.pool == pool.name}
+    others = _other_files(vm, pool)
+    if not volumes and not others:
+        return
+    chains: dict[Layer, Layer | None] = {}
+    damage = [
+        finding for layer in sorted(volumes) for finding in _follow_chain(vm, pool, layer, chains)
+    ]
+    damage += [
+        Finding(pool.name, "missing", file, vm.id, f"a file of {vm.name} is missing", _RESTORE)
+        for file in sorted(others)
+        if not pool.place(file).exists()
+    ]
+    if damage:
+        # What looks unused may be the rest of a broken chain.
+        yield from dict.fromkeys(damage)
+        return
+    used = others | {layer.file for layer in chains} | {variables_file(vm.id)}
+    for name in _names(pool, directory_of(vm.id)):
+        file = f"{directory_of(vm.id)}/{name}"
+        # Replication and merges remove their own files; NFS renames open, deleted files to .nfsXXXX.
+        if file not in used and not name.endswith((".scratch", ".merged")) and name[0] != ".":
+            summary = f"no disk or snapshot of {vm.name} uses this file"
+            yield Finding(pool.name, "orphan", file, vm.id, summary, _TRASH)
+    if step := next_step(chains, volumes, ()):
+        summary = f"an overlay of a deleted snapshot of {vm.name} is not merged yet"
+        remedy = "`novacron pool check --repair` merges it"
+        yield Finding(pool.name, "unmerged", step.layer.file, vm.id, summary, remedy)
+
+
+def _other_files(vm: Vm, pool: Pool) -> set[str]:
+    """The files of *vm* that are no volumes: seed, saved memory, state files."""
+    files = {disk.file for disk in vm.disks if disk.kind == "seed" and disk.pool == pool.name}
+    if vm.pool == pool.name:
+        # By pattern, so that a new kind of file in a snapshot is never taken for an orphan.
+        pattern = re.compile(rf'"({re.escape(directory_of(vm.id))}/[^"]+)"')
+        for snapshot in vm.snapshots:
+            files.update(pattern.findall(snapshot.model_dump_json(exclude={"disks", "hardware"})))
+    return files
+
+
+def _follow_chain(
+    vm: Vm, pool: Pool, layer: Layer, chains: dict[Layer, Layer | None]
+) -> Iterator[Finding]:
+    """Add *layer* and its backing files to *chains*, and report where the chain breaks."""
+    directory, visited = directory_of(vm.id), set()
+
+    def broken(summary: str) -> Finding:
+        return Finding(pool.name, "broken", layer.file, vm.id, summary, _RESTORE)
+
+    def missing(file: str) -> Finding:
+        summary = f"a disk or backing file of {vm.name} is missing"
+        return Finding(pool.name, "missing", file, vm.id, summary, _RESTORE)
+
+    while layer not in chains:
+        visited.add(layer)
+        chains[layer] = None
+        try:
+            with open(pool.place(layer.file), "rb") as file:
+                is_qcow2 = file.read(4) == b"QFI\xfb"
+            backing = backing_name(pool.place(layer.file))
+        except FileNotFoundError:
+            yield missing(layer.file)
+            return
+        except (struct.error, OverflowError, ValueError, OSError):
+            is_qcow2 = False
+        if not is_qcow2:
+            yield broken(f"a disk file of {vm.name} has no readable qcow2 header")
+            return
+        if not backing:
+            return
+        lower = os.path.normpath(os.path.join(os.path.dirname(layer.file), backing))
+        if os.path.dirname(lower) == "images":
+            if not pool.place(lower).exists():
+                yield missing(lower)
+            return
+        if os.path.dirname(lower) != directory:
+            yield broken(
+                f"the backing file {backing!r} belongs neither to {vm.name} nor to an image"
+            )
+            return
+        if Layer(pool.name, lower) in visited:
+            yield broken(f"a backing chain of {vm.name} is a loop")
+            return
+        chains[layer] = Layer(pool.name, lower)
+        layer = Layer(pool.name, lower)
+
+
+def _names(pool: Pool, directory: str) -> list[str]:
+    try:
+        return sorted(os.listdir(pool.place(directory)))
+    except FileNotFoundError:
+        return []

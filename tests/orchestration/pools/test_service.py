@@ -1,0 +1,78 @@
+"""Absent pools refuse changes, `pool check` names differences, and images in use stay."""
+
+import shutil
+import uuid
+
+import pytest
+
+from novacron.orchestration.requests import ImportImage, OfVm
+from novacron.vm.errors import VmConflictError
+from novacron.vm.storage.pools import PoolUnavailableError
+from tests.orchestration.hosts import bring, create, failure
+from tests.vm.disk_files import raw_disk
+
+
+async def kinds(parts, **options):
+    report = await parts.pool_service.check(**options)
+    return sorted((one["kind"], one["repaired"]) for one in report["findings"])
+
+
+async def test_check_names_what_is_orphaned_missing_or_broken(host):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False)
+        pool = parts.pools.get("local")
+        assert await kinds(parts) == []
+        disk = pool.place(vm.disks[0].file)
+        shutil.copytree(disk.parent, pool.machines / str(uuid.uuid4()))
+        disk.with_name("stray.qcow2").write_bytes(b"a guest's writes")
+        assert await kinds(parts) == [("orphan", False)] * 2
+        assert await kinds(parts, repair=True) == [("orphan", True)] * 2
+        [kept] = pool.path.glob("trash/**/*stray.qcow2")
+        assert kept.read_bytes() == b"a guest's writes"
+        disk.write_bytes(b"no qcow2")
+        assert await kinds(parts, repair=True) == [("broken", False)]
+        disk.unlink()
+        assert await kinds(parts) == [("missing", False)]
+
+
+async def test_an_absent_pool_refuses_deletions_until_it_is_accepted(host, tmp_path):
+    path = tmp_path / "tank"
+    path.mkdir()
+    async with host.running(pools={"tank": str(path)}) as parts:
+        await bring(parts, "debian", raw_disk(tmp_path / "a.img"), "disk", "tank")
+        await create(parts, "web", pool="tank", start=False)
+        path.rename(tmp_path / "unmounted")
+        path.mkdir()
+        with pytest.raises(PoolUnavailableError):
+            await parts.images.delete("debian")
+        error = await failure(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        assert error["code"] == "vm.unavailable"
+        assert await kinds(parts, repair=True) == [("absent", False)]
+        assert list(path.iterdir()) == []
+        assert (await parts.pool_service.accept("tank"))["state"] == "available"
+        assert {kind for kind, _ in await kinds(parts)} == {"missing"}
+
+
+async def test_an_image_that_a_queued_create_needs_is_not_deleted(host, tmp_path):
+    async with host.running() as parts:
+        id = (await bring(parts, "debian", raw_disk(tmp_path / "a.img"), "disk"))["id"]
+        vm = await create(parts, "web", start=False)
+        parts.tasks.close()  # Tasks wait from now on.
+        queued = vm.model_copy(update={"id": str(uuid.uuid4()), "name": "db", "kernel": id})
+        task = await parts.provisioner.create(queued, start=False, caller="test")
+        with pytest.raises(VmConflictError):
+            await parts.images.delete("debian")
+        await parts.tasks.cancel(task.id)
+        assert await parts.images.delete("debian") == {"deleted": id}
+
+
+async def test_the_credentials_of_a_url_are_not_stored(host):
+    request = ImportImage(url="http://me:s3cret@127.0.0.1:9/a.qcow2?signature=s3cret")
+    async with host.running() as parts:
+        parts.tasks.close()
+        task = await parts.images.fetch(request, "test")
+    stored = b"".join(file.read_bytes() for file in host.root.glob("vm/state.db*"))
+    assert b"a.qcow2" in stored
+    assert b"s3cret" not in stored
+    async with host.running() as parts:
+        assert (await failure(parts, task))["code"] == "vm.conflict"
