@@ -5,9 +5,9 @@ A field that a route names in its path has the path's name. Annotations are obje
 pydantic would compile each.
 """
 
-from typing import TYPE_CHECKING, Annotated, Any, Literal, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, get_args
 
-from pydantic import BaseModel, ConfigDict, Field, create_model
+from pydantic import BaseModel, ConfigDict, Field, create_model, model_validator
 
 from novacron.vm.settings import (
     NAME_PATTERN,
@@ -18,6 +18,7 @@ from novacron.vm.settings import (
     PolicySettings,
 )
 from novacron.vm.spec import Publish
+from novacron.vm.versions import FIRST_SPEC_VERSION
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
@@ -135,6 +136,14 @@ class CreateVm(_NewSettings):
         description="Bridge of this host to connect it to. Null: a network of its own, behind this host.",
     )
     start: bool = Field(True, description="Whether it is started at once.")
+
+    @model_validator(mode="after")
+    def _unset_new_defaults(self) -> Self:
+        """An older node that this is passed on to refuses a field that it lacks, even at its default."""
+        for name, one in SETTINGS.items():
+            if one.spec_version > FIRST_SPEC_VERSION and getattr(self, name) == one.default:
+                self.model_fields_set.discard(name)
+        return self
 
 
 class EditVm(_ChangedSettings):

@@ -45,6 +45,8 @@ class Host(Record):
     """Id of another host to the seconds there and back."""
     link_bps: float = inf
     """The speed of its network."""
+    spec_version: int = 1
+    """The newest VM spec that its node can hold."""
 
 
 class Demands(Record):
@@ -54,6 +56,7 @@ class Demands(Record):
     """Id or name of the only host that will do."""
     features: frozenset[str] = frozenset()
     labels: frozenset[tuple[str, str]] = frozenset()
+    spec_version: int = 1
 
 
 ANYWHERE = Demands()

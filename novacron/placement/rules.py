@@ -14,6 +14,8 @@ def unfit(host: Host, demands: Demands) -> str:
         return "it is to be on another node"
     if host.barred:
         return host.barred
+    if host.spec_version < demands.spec_version:
+        return "its release is too old for the VM's settings"
     if missing := demands.features - host.features:
         return f"its processors lack {', '.join(sorted(missing))}"
     for name, value in sorted(demands.labels):

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, Literal, get_args, get_type_hints
 
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.versions import Since
+from novacron.vm.versions import FIRST_SPEC_VERSION, Since
 
 NAME_PATTERN: Final = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
 """A host name's label, and dots: the guest is given it as its host name."""
@@ -326,6 +326,7 @@ class Declaration(Record):
     """That of a new VM."""
     hardware: bool
     setting: Setting
+    spec_version: int
 
     def needs_restart(self, value: object) -> bool:
         """Whether a running VM takes *value* only when it restarts."""
@@ -339,8 +340,19 @@ def _declarations() -> dict[str, Declaration]:
             kind, *markers = get_args(hint)
             [setting] = [marker for marker in markers if isinstance(marker, Setting)]
             default = getattr(owner, name, setting.initial)
-            found[name] = Declaration(name, kind, default, owner is HardwareSettings, setting)
+            since = [marker.version for marker in markers if isinstance(marker, Since)]
+            version = max(since, default=FIRST_SPEC_VERSION)
+            hardware = owner is HardwareSettings
+            found[name] = Declaration(name, kind, default, hardware, setting, version)
     return found
 
 
 SETTINGS: Final[Mapping[str, Declaration]] = _declarations()
+
+
+def version_of_settings(values: Mapping[str, Any]) -> int:
+    """The lowest spec version for the settings in a request or a view."""
+    used = [
+        one for name, one in SETTINGS.items() if values.get(name) not in (None, [], one.default)
+    ]
+    return max((one.spec_version for one in used), default=FIRST_SPEC_VERSION)

@@ -16,7 +16,9 @@ from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
+from novacron.vm.settings import version_of_settings
 from novacron.vm.spec import Vm
+from novacron.vm.versions import required_version
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision, Fleet
@@ -69,6 +71,7 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
         machines={vm["name"]: frozenset(vm.get("away_from", ())) for vm in machines},
         links={id: seconds for id, seconds in status.sees.items() if seconds is not None},
         link_bps=speed,
+        spec_version=status.spec_version,
     )
 
 
@@ -99,6 +102,7 @@ def need_of(machine: Vm, own: HostStatus, *, runs: bool) -> Need:
         Demands(
             features=features(machine.cpu_model),
             labels=frozenset(machine.where.items()),
+            spec_version=required_version(machine),
         ),
         near=frozenset(machine.near),
         away=frozenset(machine.away_from),
@@ -112,7 +116,9 @@ def need_of_listed(vm: JsonObject) -> Need:
         vm["name"],
         {CPUS: vm["cpus"], MEMORY: vm["memory_bytes"], NETWORK: vm.get("network_bps", 0)},
         # An older node says nothing of these.
-        Demands(labels=frozenset(vm.get("where", {}).items())),
+        Demands(
+            labels=frozenset(vm.get("where", {}).items()), spec_version=version_of_settings(vm)
+        ),
         near=frozenset(vm.get("near", ())),
         away=frozenset(vm.get("away_from", ())),
     )

@@ -45,7 +45,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.cpu_models import invalid_model, spell_model
-from novacron.vm.settings import LONGEST_CPU_MODEL
+from novacron.vm.settings import LONGEST_CPU_MODEL, version_of_settings
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision
@@ -148,6 +148,7 @@ class Scheduler:
                 on=self._neighbours.own.id if here else self._bound(wanted, neighbours),
                 features=features(model),
                 labels=frozenset(wanted.where.items()),
+                spec_version=version_of_settings(dict(wanted)),
             ),
             near=frozenset(wanted.near),
             away=frozenset(wanted.away_from),

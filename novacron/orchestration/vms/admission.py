@@ -4,24 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import errno
 import logging
 import os
-import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Literal
 
-import trio
-
-from novacron.address import join_address
 from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
-from novacron.environment.machine import Machine as Host
-from novacron.environment.ports import holders
 from novacron.errors import NovaCronError
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.ports import check_ports
 from novacron.orchestration.vms.survival import check_survives, obstacle
 from novacron.record import Record
 from novacron.text import readable
@@ -39,7 +33,7 @@ from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
-from novacron.vm.spec import Publish, Stored, Vm
+from novacron.vm.spec import Stored, Vm
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
@@ -120,6 +114,7 @@ class Admission:
         self._running = running
         self._kept_cordon: _Cordon | None = None
         self._lent_bytes = 0
+        self._starting: dict[str, Vm] = {}
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         self.memory_bytes = host
         for_guests = guest_capacity_bytes(host - settings.reserved_memory_bytes)
@@ -165,6 +160,16 @@ class Admission:
             except NovaCronError as exc:
                 refusals.setdefault(part, exc)
         return refusals
+
+    @contextlib.contextmanager
+    def reserving(self, vm: Vm) -> Iterator[None]:
+        """Count *vm* as running while its QEMU is launched, or starts at the same time would all get the
+        same room. Enter it right after :meth:`admit`, without an ``await`` between."""
+        self._starting[vm.id] = vm
+        try:
+            yield
+        finally:
+            del self._starting[vm.id]
 
     def check_new(self, name: str) -> None:
         """What can be refused before a new VM's spec is known, such as ahead of an upload.
@@ -308,7 +313,8 @@ class Admission:
 
     async def _check_capacity(self, case: _Case) -> None:
         if case.runs:
-            self.check_room(case.vm, self._running())
+            holders = self._starting | {vm.id: vm for vm in self._running()}
+            self.check_room(case.vm, holders.values())
         elif case.touches(lambda vm: (vm.cpus, vm.memory_bytes)):
             self.check_size(case.vm)
 
@@ -331,7 +337,7 @@ class Admission:
         self._kept_cordon = None
 
     def check_cordon(self, name: str) -> None:
-        """Raises VmConflictError: no new machine is to come here."""
+        """Raises VmConflictError: no new VM is to come here."""
         if (cordon := self._cordon) is not None:
             why = "it is cordoned"
             if cordon.until is not None:
@@ -347,7 +353,7 @@ class Admission:
         if machine.memory_bytes > self.memory_limit:
             raise VmCapacityError(
                 f"{machine.name} is too large for this host",
-                why=f"it wants {readable(machine.memory_bytes)} of memory, and machines may have "
+                why=f"it wants {readable(machine.memory_bytes)} of memory, and VMs may have "
                 f"{readable(self.memory_limit)} of the {readable(self.memory_bytes)} here",
                 remedy="give it less with --memory",
                 key="vm.memory_overcommit",
@@ -355,14 +361,14 @@ class Admission:
         if machine.cpus > self.cpu_limit:
             raise VmCapacityError(
                 f"{machine.name} is too large for this host",
-                why=f"it wants {machine.cpus} processors, and machines may have {self.cpu_limit} here",
+                why=f"it wants {machine.cpus} vCPUs, and VMs may have {self.cpu_limit} here",
                 remedy="give it fewer with --cpus",
                 key="vm.cpu_overcommit",
             )
 
     @contextlib.contextmanager
     def lending(self, memory_bytes: int) -> Iterator[None]:
-        """Within it a move keeps pages in so much memory, which no machine can have."""
+        """Within it a migration keeps pages in so much memory, which no VM can have."""
         self._lent_bytes += memory_bytes
         try:
             yield
@@ -383,21 +389,17 @@ class Admission:
             raise VmCapacityError(
                 f"there is too little memory for {machine.name}",
                 why=f"it wants {readable(machine.memory_bytes)}, and {readable(self.memory_limit - memory)} "
-                f"of {readable(self.memory_limit)} are left beside {len(others)} running machines"
-                + (
-                    f" and {readable(self._lent_bytes)} for moves under way"
-                    if self._lent_bytes
-                    else ""
-                ),
+                f"of {readable(self.memory_limit)} are left beside {len(others)} running VMs"
+                + (f" and {readable(self._lent_bytes)} for migrations" if self._lent_bytes else ""),
                 remedy="stop one, give it less with --memory, or raise the overcommit",
                 key="vm.memory_overcommit",
             )
         cpus = sum(other.cpus for other in others)
         if cpus + machine.cpus > self.cpu_limit:
             raise VmCapacityError(
-                f"there are too few processors for {machine.name}",
+                f"there are too few vCPUs for {machine.name}",
                 why=f"it wants {machine.cpus}, and {self.cpu_limit - cpus} of {self.cpu_limit} are left",
-                remedy="stop a machine, or raise the overcommit",
+                remedy="stop a VM, or raise the overcommit",
                 key="vm.cpu_overcommit",
             )
 
@@ -418,92 +420,3 @@ class Admission:
 
 def _pools_of(vm: Vm | None) -> set[str]:
     return set() if vm is None else {vm.pool} | {disk.pool for disk in vm.disks}
-
-
-async def check_ports(machine: Vm, others: Iterable[Vm], before: Vm | None = None) -> None:
-    """Check that every port *machine* publishes is free on this host.
-
-    Args:
-      before: The same machine as it runs now, with ports that it holds itself.
-
-    Raises:
-      VmInvalidError: the address is none of this host.
-      VmConflictError: a port is taken; says by whom.
-    """
-    wanted = machine.published_ports()
-    held = before.published_ports() if before else []
-    for index, port in enumerate(wanted):
-        if any(_meet(port, other) for other in wanted[:index]):
-            raise VmInvalidError(
-                f"cannot publish {_named(port)} for {machine.name}",
-                why="it is given twice",
-                remedy="give each port of the host to one of the guest",
-            )
-        for other in others:
-            if other.id != machine.id and any(
-                _meet(port, theirs) for theirs in other.published_ports()
-            ):
-                raise VmConflictError(
-                    f"cannot publish {_named(port)} for {machine.name}",
-                    why=f"{other.name} has it",
-                    remedy=f"choose another port, or stop {other.name}",
-                )
-        if not any(_meet(port, one) for one in held):
-            await trio.to_thread.run_sync(_try, machine.name, port)
-
-
-def check_forwarding(machine: Vm, complaint: str) -> None:
-    """Raises VmConflictError: QEMU ended with *complaint* because it may not open a port that this node
-    may: it runs as another user."""
-    low = [port for nic in machine.nics for port in nic.publish if port.host_port < 1024]
-    if low and "host forwarding rule" in complaint:
-        raise VmConflictError(
-            f"cannot publish {_named(low[0])} for {machine.name}",
-            why="ports below 1024 are closed to the user that QEMU runs as",
-            remedy="choose a port from 1024 on, or open them to all users of this host: "
-            f"sysctl net.ipv4.ip_unprivileged_port_start={low[0].host_port}",
-        )
-
-
-def _meet(one: Publish, other: Publish) -> bool:
-    anywhere = "0.0.0.0"
-    return (one.protocol, one.host_port) == (other.protocol, other.host_port) and (
-        one.host_address == other.host_address or anywhere in (one.host_address, other.host_address)
-    )
-
-
-def _named(port: Publish) -> str:
-    return join_address(port.host_address, port.host_port) + (
-        "/udp" if port.protocol == "udp" else ""
-    )
-
-
-def _try(name: str, port: Publish) -> None:
-    kind = socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM
-    try:
-        with socket.socket(socket.AF_INET, kind) as trial:
-            # As QEMU does: a connection that was closed lately is in nobody's way.
-            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            trial.bind((port.host_address, port.host_port))
-    except OSError as exc:
-        what = f"cannot publish {_named(port)} for {name}"
-        if exc.errno == errno.EADDRINUSE:
-            by = ", ".join(f"pid {one.pid} ({one.name})" for one in holders(port.host_port, Host()))
-            raise VmConflictError(
-                what,
-                why=f"the port is taken by {by or 'another process'}",
-                remedy="choose another port",
-            ) from exc
-        if exc.errno == errno.EACCES:
-            raise VmConflictError(
-                what,
-                why="ports below 1024 are not for this user",
-                remedy="choose a port from 1024 on",
-            ) from exc
-        raise VmInvalidError(
-            what,
-            why="this host does not have that address"
-            if exc.errno == errno.EADDRNOTAVAIL
-            else exc.strerror or str(exc),
-            remedy="use an IPv4 address of this host; `ip -4 address` lists them",
-        ) from exc

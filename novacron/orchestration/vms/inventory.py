@@ -57,6 +57,22 @@ class Inventory:
         self._machines.update((vm.id, vm) for vm in vms)
         self._images.update((image.id, image) for image in images)
         self.unreadable = [*unreadable_vms, *unreadable_images]
+        if any(vm.spec_version > SPEC_VERSION for vm in vms):
+            await self._load_newer()
+        # Earlier releases stored only names. The ids are saved with each VM's next change.
+        self._machines.update({vm.id: vm for vm in self._outdated(self._names())})
+
+    async def _load_newer(self) -> None:
+        unreadable = {record.body for record in self.unreadable}
+        for body in set(await self._records.load("machine")) - unreadable:
+            stored = json.loads(body)
+            vm = self._machines[stored["id"]]
+            if vm.spec_version > SPEC_VERSION:
+                self._newer[vm.id] = stored
+                log.error(
+                    "a later release stored this VM: upgrade the node to start or change it",
+                    extra={"vm": vm.name},
+                )
 
     # --- Machines --------------------------------------------------------------------------------
 

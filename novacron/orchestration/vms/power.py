@@ -15,9 +15,10 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.events import Events
 from novacron.orchestration.tasks.queue import Tasks
-from novacron.orchestration.vms.admission import Admission, Purpose, check_forwarding
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.ports import check_forwarding
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.qemu.guest import BEAT, BEAT_DEADLINE, Guest
@@ -127,8 +128,9 @@ class Power:
           VmCapacityError: there is no room.
           VmUnavailableError: QEMU is missing, or refused it; says why.
         """
-        with self._launch(machine):
+        with self._launch(machine), contextlib.ExitStack() as reserved:
             await self._admission.admit(machine, Purpose.START, saved_memory=incoming)
+            reserved.enter_context(self._admission.reserving(machine))
             if not incoming:
                 machine = await self.make_bootable(machine)
             guest = await self._start_qemu(machine, incoming=incoming, paused=paused)

@@ -11,9 +11,10 @@ import trio
 from novacron.orchestration.references import find
 from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.vms.admission import Admission, check_ports
+from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.ports import check_ports
 from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor

@@ -23,7 +23,7 @@ async def test_pages_that_are_kept_take_memory_that_no_machine_gets(hosts):
         a.admission.memory_limit = 2 * size
         task = await move_slowly(a)
         assert a.admission.view(a.power.running())["memory_committed_bytes"] == 2 * size
-        with pytest.raises(VmCapacityError, match="for moves under way"):
+        with pytest.raises(VmCapacityError, match="for migrations"):
             await create(a, "db")
         await a.tasks.cancel(task.id)
         await create(a, "db")

@@ -6,15 +6,18 @@ import pytest
 import trio
 
 from novacron.database.host_records import Put
+from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import (
     AddDisk,
     CreateVm,
     DeleteVm,
     EditVm,
+    OfVm,
     PublishedPort,
     RemoveDisk,
 )
+from novacron.orchestration.scheduler.candidates import fleet, host_of, need_of, need_of_listed
 from novacron.orchestration.spec_versions import check_node_holds, serve_spec_version
 from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.errors import (
@@ -167,3 +170,24 @@ async def test_a_node_of_the_first_release_gets_only_what_it_knows():
     await check_node_holds(sender, Node("new", "new"), protected, "cannot migrate web")
     with pytest.raises(VmUnavailableError, match="cannot migrate web"):
         await check_node_holds(sender, Node("old", "old"), protected, "cannot migrate web")
+
+
+async def test_placement_avoids_a_node_that_is_too_old():
+    room = {"memory_limit_bytes": 2**34, "cpus": 8, "cpus_limit": 8}
+    old, new = HostStatus("a", "a", "", **room), HostStatus("b", "b", "", spec_version=2, **room)
+    hosts = await fleet([host_of(old, ()), host_of(new, ())], 1.0)
+    for protect, excluded in ((False, []), (True, ["a"])):
+        vm = record("web", protect=protect)
+        for need in (need_of(vm, new, runs=True), need_of_listed(vm.model_dump(mode="json"))):
+            assert list(hosts.decide(need).excluded) == excluded
+    assert CreateVm(name="web", protect=False).model_dump(exclude_unset=True) == {"name": "web"}
+
+
+async def test_two_starts_at_once_do_not_get_the_same_memory(host):
+    async with host.running() as parts:
+        names = [(await create(parts, name, start=False)).name for name in "ab"]
+        parts.admission.memory_limit = 100 * MIB
+        await parts.hypervisor.facts()
+        tasks = [await parts.machines.start(OfVm(vm=name), "t") for name in names]
+        errors = [(await parts.tasks.ended(task.id)).error for task in tasks]
+        assert [error["code"] for error in errors if error] == ["vm.capacity"]

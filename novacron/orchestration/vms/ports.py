@@ -1,0 +1,102 @@
+"""Whether the ports that a VM publishes are free on this host."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Iterable
+
+import trio
+
+from novacron.address import join_address
+from novacron.environment.machine import Machine as Host
+from novacron.environment.ports import holders
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Publish, Vm
+
+
+async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) -> None:
+    """Check that every port *vm* publishes is free on this host.
+
+    Args:
+      before: The same VM as it runs now, with ports that it holds itself.
+
+    Raises:
+      VmInvalidError: the address is none of this host.
+      VmConflictError: a port is taken; says by whom.
+    """
+    wanted = vm.published_ports()
+    held = before.published_ports() if before else []
+    for index, port in enumerate(wanted):
+        if any(_meet(port, other) for other in wanted[:index]):
+            raise VmInvalidError(
+                f"cannot publish {_named(port)} for {vm.name}",
+                why="it is given twice",
+                remedy="give each port of the host to one of the guest",
+            )
+        for other in others:
+            if other.id != vm.id and any(_meet(port, theirs) for theirs in other.published_ports()):
+                raise VmConflictError(
+                    f"cannot publish {_named(port)} for {vm.name}",
+                    why=f"{other.name} has it",
+                    remedy=f"choose another port, or stop {other.name}",
+                )
+        if not any(_meet(port, one) for one in held):
+            await trio.to_thread.run_sync(_try, vm.name, port)
+
+
+def check_forwarding(vm: Vm, complaint: str) -> None:
+    """Raises VmConflictError: QEMU ended with *complaint* because it may not open a port that this node
+    may: it runs as another user."""
+    low = [port for nic in vm.nics for port in nic.publish if port.host_port < 1024]
+    if low and "host forwarding rule" in complaint:
+        raise VmConflictError(
+            f"cannot publish {_named(low[0])} for {vm.name}",
+            why="ports below 1024 are closed to the user that QEMU runs as",
+            remedy="choose a port from 1024 on, or open them to all users of this host: "
+            f"sysctl net.ipv4.ip_unprivileged_port_start={low[0].host_port}",
+        )
+
+
+def _meet(one: Publish, other: Publish) -> bool:
+    anywhere = "0.0.0.0"
+    return (one.protocol, one.host_port) == (other.protocol, other.host_port) and (
+        one.host_address == other.host_address or anywhere in (one.host_address, other.host_address)
+    )
+
+
+def _named(port: Publish) -> str:
+    return join_address(port.host_address, port.host_port) + (
+        "/udp" if port.protocol == "udp" else ""
+    )
+
+
+def _try(name: str, port: Publish) -> None:
+    kind = socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM
+    try:
+        with socket.socket(socket.AF_INET, kind) as trial:
+            # As QEMU does: a connection that was closed lately is in nobody's way.
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            trial.bind((port.host_address, port.host_port))
+    except OSError as exc:
+        what = f"cannot publish {_named(port)} for {name}"
+        if exc.errno == errno.EADDRINUSE:
+            by = ", ".join(f"pid {one.pid} ({one.name})" for one in holders(port.host_port, Host()))
+            raise VmConflictError(
+                what,
+                why=f"the port is taken by {by or 'another process'}",
+                remedy="choose another port",
+            ) from exc
+        if exc.errno == errno.EACCES:
+            raise VmConflictError(
+                what,
+                why="ports below 1024 are not for this user",
+                remedy="choose a port from 1024 on",
+            ) from exc
+        raise VmInvalidError(
+            what,
+            why="this host does not have that address"
+            if exc.errno == errno.EADDRNOTAVAIL
+            else exc.strerror or str(exc),
+            remedy="use an IPv4 address of this host; `ip -4 address` lists them",
+        ) from exc
