@@ -6,18 +6,18 @@ import os
 import re
 import time
 import urllib.parse
-from functools import partial
 from pathlib import Path
 
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
+from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import NAME_PATTERN, Image, new_id
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.formats import Found, Kind, recognize
 from novacron.vm.storage.incoming import Received
 from novacron.vm.storage.pools import Pool, Pools, publish
+from novacron.vm.storage.truncation import missing_end
 
 ENDINGS = {"qcow2": ".qcow2", "raw": ".raw"}
 INDEX = ".index"
@@ -43,7 +43,7 @@ async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> Fo
     found = await trio.to_thread.run_sync(look)
     if found.format == "qcow2":
         wrong = await qemu_img.damage(path, what=f"import {name}")
-        wrong = wrong or await _unreadable_data(path, found.size_bytes, f"import {name}")
+        wrong = wrong or await missing_end(path, what=f"import {name}")
         if wrong:
             raise VmInvalidError(
                 f"cannot import {name}",
@@ -51,29 +51,6 @@ async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> Fo
                 remedy="copy or download it again, and compare its SHA-256",
             )
     return found
-
-
-async def _unreadable_data(path: Path, size_bytes: int, what: str) -> str:
-    """Why the data of a qcow2 file cannot be read whole; empty if it can.
-
-    ``qemu-img check`` reads only the tables, and tolerates a file that ends inside its last cluster.
-    """
-    run = partial(qemu_img.run, what=what, bounds=qemu_img.STRANGERS)
-    discard_all = f"driver=null-co,size={size_bytes}"
-    try:
-        extents = await run("map", "--output=json", "-f", "qcow2", path)
-        # Compressed clusters show their damage only when they are decompressed.
-        options = ("-n", "--target-is-zero", "-f", "qcow2", "--target-image-opts")
-        await run("convert", *options, path, discard_all, bounds=None)
-    except VmError as exc:
-        if type(exc) in (VmError, VmInvalidError):
-            return exc.why
-        raise
-    # By pattern, since the output for a very fragmented image is cut short.
-    stored = re.findall(r'"length": (\d+),[^}]*"data": true[^}]*"offset": (\d+)', extents)
-    end = max((int(offset) + int(length) for length, offset in stored), default=0)
-    lacking_bytes = end - (await trio.Path(path).stat()).st_size
-    return f"it lacks {lacking_bytes} bytes" if lacking_bytes > 0 else ""
 
 
 async def accept(

@@ -224,7 +224,7 @@ def test_a_sum_is_read_as_people_paste_it(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("", "64 characters"),
+        ("", "empty"),
         (SUM[:-1], "64 characters"),
         (SUM * 2, "SHA-512"),
         (SUM[:32], "MD5"),

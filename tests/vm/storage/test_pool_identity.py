@@ -83,7 +83,7 @@ async def test_a_copy_has_the_identity_but_not_the_probe(data_directory, path):
     assert list(tank.incoming.iterdir()) == []
 
 
-@pytest.mark.parametrize("options", [(), ("-c",)])
+@pytest.mark.parametrize("options", [(), ("-c",), ("-c", "-o", "compression_type=zstd")])
 async def test_a_qcow2_that_ends_inside_its_last_cluster_is_refused(tmp_path, options):
     content = b"".join(str(number**7).encode() for number in range(9000))[: 3 * 65536]
     image = qcow2_disk(tmp_path / "a.qcow2", 8 * 1024**2, *options, content=content)
