@@ -170,6 +170,7 @@ class Orchestration(Announcer, ObservableComponent):
                 ("bring VMs back after a host shutdown", self.drains.after_start),
                 ("sample usage", parts.usage.run),
                 ("update the metrics of VMs and pools", parts.troubles.run),
+                ("clean up after exports", parts.exports.sweep),
                 ("index images", parts.indexer.run),
                 ("retry postponed merges", parts.layers.retry_merges),
                 ("watch the other nodes", self.neighbours.run),

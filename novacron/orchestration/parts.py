@@ -31,11 +31,12 @@ from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.agent import Agent
-from novacron.orchestration.vms.archives import Archives
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.exports import Exports
 from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.images import Images
+from novacron.orchestration.vms.imports import Imports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.lifetimes import Learner
@@ -118,9 +119,8 @@ class Parts:
             self.layers,
             self.snapshots,
         )
-        self.archives = Archives(
-            self.inventory, self.pools, self.power, self.admission, self.tasks, self.snapshots
-        )
+        self.exports = Exports(self.inventory, self.pools, self.tasks, self.layers)
+        self.imports = Imports(self.inventory, self.pools, self.power, self.admission, self.tasks)
         self.machines: Machines = Machines(
             self.inventory,
             self.hypervisor,
@@ -131,7 +131,8 @@ class Parts:
             self.snapshots,
             self.disks,
             self.clones,
-            self.archives,
+            self.exports,
+            self.imports,
             PowerCommands(self.inventory, self.power, self.tasks, self.fence),
             GuestAccess(self.inventory, self.hypervisor, self.power),
             node_name,

@@ -310,6 +310,7 @@ class SendVm(Request):
 
     name: Name | None = Field(None, description="Its name here. Null: the one it had.")
     size: int = Field(0, ge=0, lt=2**63, description="Size of the archive, in bytes; 0: unknown.")
+    pool: Reference = Field("local", description="Pool for its disks and images.")
 
 
 class SendImage(Request):

@@ -1,8 +1,8 @@
-"""A whole machine in one file, to be kept or taken elsewhere.
+"""A whole VM in one file, as a backup or to take elsewhere.
 
-It is a tar archive that people can open: ``machine.json``, the disks as compressed qcow2 files that
-stand on nothing, kernel and initrd, and ``SHA256SUMS`` at the end, for ``sha256sum -c``. So it can be
-sent while it is made, disk after disk. Media in the drive and snapshots stay behind.
+It is a tar archive that people can open: ``machine.json``, the disks as compressed qcow2 files without
+backing files, ISOs, kernel, initrd, state files, and ``SHA256SUMS`` at the end, for ``sha256sum -c``. So it
+can be sent while it is written, disk after disk. Snapshots are left out.
 """
 
 from __future__ import annotations
@@ -15,25 +15,29 @@ import shutil
 import tarfile
 import uuid
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Literal
 
 import trio
 from pydantic import ValidationError
 
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.cloud_init.seed import seed_image
-from novacron.vm.errors import VmInvalidError
-from novacron.vm.spec import NAME_PATTERN, Image, Snapshot, Vm
+from novacron.vm.cloud_init.seed import instance_id
+from novacron.vm.devices import registry
+from novacron.vm.devices.cdrom import IDE_CHANNELS, with_iso
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
 from novacron.vm.storage import images, volumes
 from novacron.vm.storage.formats import PACKED
 from novacron.vm.storage.incoming import Progress, Received
 from novacron.vm.storage.pools import Pool, Pools, publish
+from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
-FORMAT = 1
-DESCRIPTION, SUMS, VARIABLES = "machine.json", "SHA256SUMS", "uefi-variables.fd"
-SEED = "seed.iso"
+FIRST_FORMAT, FORMAT = 1, 2
+"""The first has no ISOs and only the first spec version. It is written where it suffices, for older nodes."""
+DESCRIPTION, SUMS = "machine.json", "SHA256SUMS"
 BOOT = ("kernel", "initrd")
 PIECE = MIB
 MOST_DESCRIPTION = 4 * MIB
@@ -47,66 +51,84 @@ Send = Callable[[bytes], Awaitable[None]]
 
 async def export(
     pools: Pools,
-    machine: Vm,
+    vm: Vm,
     send: Send,
     *,
-    boot: Mapping[str, Image],
-    snapshot: Snapshot | None = None,
+    images: Mapping[str, Image],
+    state: Mapping[str, bytes],
     progress: Progress | None = None,
 ) -> str:
-    """Send the archive of a stopped machine, or of its *snapshot*, and return its SHA-256.
+    """Send the archive of *vm*, whose volumes nothing writes to, and return its SHA-256.
 
-    *boot* holds the images of its ``kernel`` and ``initrd``, as far as it has them.
+    Args:
+      images: By id; at least its kernel and initrd.
+      state: The content of its state files, by name.
 
     Raises:
-      VmCapacityError: there is too little space to make a disk's copy.
-      VmConflictError: the machine runs.
+      VmCapacityError: there is too little space to compress a disk.
+      VmNotFoundError: an ISO, the kernel or the initrd is missing.
     """
+    vm = _portable(vm)
+    media = await _media(pools, vm, images)
     stream = _Stream(send, progress)
-    home = pools.get(machine.pool)
-    if snapshot is not None:  # without the disks that it got since
-        then = tuple(
-            disk for disk in machine.disks if disk.kind != "disk" or disk.id in snapshot.disks
-        )
-        machine = machine.model_copy(update={"disks": then})
-    disks = [disk for disk in machine.disks if disk.kind == "disk"]
-    await stream.add(DESCRIPTION, _described(machine))
-    for disk in disks:
-        source = pools.get(disk.pool)
-        layer = snapshot.disks[disk.id] if snapshot else disk.file
+    await stream.add(DESCRIPTION, _described(vm))
+    home = pools.get(vm.pool)
+    for disk in registry.writable_disks(vm):
         place = home.new_place()
         try:
-            await volumes.flatten(
-                pools, source, layer, home, str(place.relative_to(home.path)), compressed=True
-            )
-            await stream.add_file(f"{disk.name}.qcow2", place)
+            target = str(place.relative_to(home.path))
+            source = pools.get(disk.pool)
+            await volumes.flatten(pools, source, disk.file, home, target, compressed=True)
+            await stream.add_file(_disk_member(disk), place)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(place.unlink, True)
-    for part in BOOT:
-        if part in boot:
-            image = boot[part]
-            await stream.add_file(part, pools.get(image.pool).place(images.image_file(image)))
-    variables = home.place(volumes.variables_file(machine.id))
-    if await trio.Path(variables).exists():
-        await stream.add_file(VARIABLES, variables)
+    for member, path in media.items():
+        await stream.add_file(member, path)
+    for member, content in state.items():
+        await stream.add(member, content)
     return await stream.end()
 
 
-def _described(machine: Vm) -> bytes:
-    """Without what is this host's: where files lie, what its operator wanted last."""
-    whole = machine.model_copy(
-        update={
-            "disks": tuple(disk for disk in machine.disks if disk.kind != "cdrom"),
-            "snapshots": (),
-            "current": None,
-            "kernel": machine.kernel and "kernel",
-            "initrd": machine.initrd and "initrd",
-            "wanted": "stopped",
-            "taken": None,
-        }
-    )
-    document = {"format": FORMAT, "machine": whole.model_dump(mode="json")}
+def _portable(vm: Vm) -> Vm:
+    """Without its status on this host, and without empty drives."""
+    disks = [disk for disk in vm.disks if registry.drive_of(disk).copied_to(vm.id, disk.pool)]
+    fields = vm.model_dump(include={*VmSpec.model_fields, "id", "created_at"})
+    return Vm.model_validate(fields | {"disks": disks})
+
+
+async def _media(pools: Pools, vm: Vm, known: Mapping[str, Image]) -> dict[str, Path]:
+    """The files of its ISOs, kernel and initrd, by their names in the archive."""
+    found = {_iso_member(one): pools.get(one.pool).place(one.file) for one in registry.cdroms(vm)}
+    for part in BOOT:
+        if (image := known.get(getattr(vm, part))) is not None:
+            found[part] = pools.get(image.pool).place(images.image_file(image))
+    for member in _media_members(vm):
+        if member not in found or not await trio.Path(found[member]).exists():
+            raise VmNotFoundError(
+                f"cannot export {vm.name}",
+                why=f"the image for its {member} is missing",
+                remedy="run `novacron pool check`; an ISO can be ejected with `vm edit --eject`",
+            )
+    return found
+
+
+def _disk_member(disk: Disk) -> str:
+    return f"{disk.name}.qcow2"
+
+
+def _iso_member(drive: Disk) -> str:
+    return f"{drive.name}.iso"
+
+
+def _media_members(vm: Vm) -> list[str]:
+    return [*map(_iso_member, registry.cdroms(vm)), *(part for part in BOOT if getattr(vm, part))]
+
+
+def _described(vm: Vm) -> bytes:
+    vm = vm.model_copy(update={part: part for part in BOOT if getattr(vm, part)})
+    plain = not registry.cdroms(vm) and required_version(vm) == FIRST_SPEC_VERSION
+    document = {"format": FIRST_FORMAT if plain else FORMAT, "machine": vm.model_dump(mode="json")}
     return json.dumps(document, indent=1, ensure_ascii=False).encode() + b"\n"
 
 
@@ -182,44 +204,72 @@ def _read(file: BinaryIO, size: int, digest: Any) -> bytes:
 
 class Unpacked(Record):
     machine: Vm
-    """Under its new id, its disks in their places. Name, ports and addresses may be taken here."""
+    """Under its new id, with its files in place."""
     images: tuple[Image, ...]
-    """The images of kernel and initrd that are new on this host."""
+    """Its ISOs, kernel and initrd, which are not on record yet."""
 
 
-def boot_image_id(machine: str, part: str) -> str:
-    """The image id for the ``kernel`` or ``initrd`` in the archive of *machine*: known before."""
-    return str(uuid.uuid5(uuid.UUID(machine), part))
+StoredUpload = dict[str, str | int]
+"""A received archive as a task stores it."""
+
+
+def store_upload(received: Received) -> StoredUpload:
+    return received._asdict() | {"path": str(received.path)}
+
+
+def load_upload(stored: StoredUpload) -> Received:
+    return Received._read({**stored, "path": Path(str(stored["path"]))})
+
+
+def _image_id(vm_id: str, use: str) -> str:
+    """Derived from the VM's id, so that an undo step knows it beforehand."""
+    return str(uuid.uuid5(uuid.UUID(vm_id), use))
 
 
 async def remove_unpacked(pool: Pool, id: str) -> None:
-    """Take back :func:`unpack`, however far it came."""
+    """Roll back :func:`unpack`, however far it came."""
     await volumes.remove_machine(pool, id)
-    for part in BOOT:
-        await images.remove(pool, boot_image_id(id, part))
+    for use in (*BOOT, *(f"ide{channel}" for channel in IDE_CHANNELS)):
+        await images.remove(pool, _image_id(id, use))
 
 
 async def unpack(
-    pools: Pools, received: Received, pool: Pool, id: str, progress: Progress | None = None
+    pools: Pools,
+    received: Received,
+    pool: Pool,
+    id: str,
+    adapt: Callable[[Vm], Awaitable[Vm]],
+    progress: Progress | None = None,
 ) -> Unpacked:
-    """Make the machine *id* in *pool* of an archive that was received, which is removed then.
+    """Create the VM *id* in *pool* from a received archive, which is then removed.
 
-    All is checked before anything gets its place, and :func:`remove_unpacked` takes that back.
+    Args:
+      adapt: Changes or refuses the VM before anything is extracted. It gets the original's instance id.
 
     Raises:
-      VmInvalidError: it is no archive of a machine, or damaged; says where.
+      VmInvalidError: the archive is damaged, or no export; says where.
       VmCapacityError: there is too little space.
     """
     name = received.name
     try:
-        await pools.require(pool, received.size_bytes, f"the machine in {name}")
+        await pools.require(pool, received.size_bytes, f"the VM in {name}")
         contents = await trio.to_thread.run_sync(_contents, received.path, name)
-        async with contextlib.AsyncExitStack() as stack:
+        vm, media = _relocated(contents, pool, id, name)
+        vm = await adapt(vm)
+        async with pools.changing(pool), contextlib.AsyncExitStack() as stack:
             place = pool.new_place()
             await trio.to_thread.run_sync(place.mkdir, 0o700)
             stack.push_async_callback(_clear, place)
             await _extract(received.path, contents, place, name, progress)
-            return await _settle(contents, place, pool, id, name)
+            vm = await _with_checked_disks(vm, place, name)
+            await registry.create_files(pools, vm)
+            written = {_disk_member(disk): disk.file for disk in registry.writable_disks(vm)}
+            written |= {file.name: file.file for file in registry.state_files(vm)}
+            files = written | {member: images.image_file(one) for member, one in media.items()}
+            for member in files.keys() & contents.members.keys():
+                move = partial(publish, written=member in written, replace=True)
+                await trio.to_thread.run_sync(move, pool, place / member, files[member])
+            return Unpacked(vm, tuple(media.values()))
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(images.discard, received)
@@ -249,7 +299,7 @@ def _contents(path: Path, name: str) -> _Contents:
         for member in (DESCRIPTION, SUMS):
             at, size = members[member]
             if size > MOST_DESCRIPTION:
-                raise _refused(name, f"{member} in it is too large", "export the machine again")
+                raise _refused(name, f"{member} in it is too large", "export the VM again")
             file.seek(at)
             small[member] = file.read(size)
     sums = {
@@ -257,14 +307,13 @@ def _contents(path: Path, name: str) -> _Contents:
         for found in re.finditer(r"^([0-9a-f]{64}) [ *](.+?)\r?$", small[SUMS].decode(errors="replace"), re.M)
     }  # fmt: skip
     machine = _read_description(small[DESCRIPTION], name)
-    expected = {DESCRIPTION} | {
-        f"{disk.name}.qcow2" for disk in machine.disks if disk.kind == "disk"
-    }
-    expected |= {part for part in BOOT if getattr(machine, part)}
+    expected = {DESCRIPTION, *map(_disk_member, registry.writable_disks(machine))}
+    expected.update(_media_members(machine))
+    optional = {SUMS, *(file.name for file in registry.state_files(machine))}
     for missing in expected - set(members):
-        raise _refused(name, f"{missing} is missing in it", "export the machine again")
-    for unknown in set(members) - expected - {SUMS, VARIABLES}:
-        raise _refused(name, f"{unknown} in it is no part of the machine", "take it out")
+        raise _refused(name, f"{missing} is missing in it", "export the VM again")
+    for unknown in set(members) - expected - optional:
+        raise _refused(name, f"{unknown} in it is no part of the VM", "take it out")
     for unsummed in set(members) - set(sums) - {SUMS}:
         raise _refused(name, f"SHA256SUMS in it has no sum of {unsummed}", "add the line")
     return _Contents(machine, members, sums)
@@ -297,18 +346,11 @@ def _members(file: BinaryIO, whole: int, name: str) -> dict[str, tuple[int, int]
 def _read_description(data: bytes, name: str) -> Vm:
     try:
         document = json.loads(data)
-        if document["format"] != FORMAT:
+        if document["format"] not in (FIRST_FORMAT, FORMAT):
             raise _refused(name, "a newer release made it", "upgrade this node first")
         machine = Vm.model_validate_json(json.dumps(document["machine"]))
-        names = [disk.name for disk in machine.disks]
-        if not all(re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9-]{0,30}", disk) for disk in names):
-            raise ValueError("a disk has no proper name")
-        if len(set(names)) < len(names) or {disk.kind for disk in machine.disks} - {"disk", "seed"}:
-            raise ValueError("its disks do not fit together")
-        for pattern, words in _words(machine):
-            for word in words:
-                if not re.fullmatch(pattern, word):
-                    raise ValueError(f"{word[:60]!r} cannot stand where it does")
+        if not re.fullmatch(NAME_PATTERN, machine.name):
+            raise ValueError(f"{machine.name[:60]!r} is not a valid name")
     except ValidationError as exc:
         where = ".".join(map(str, exc.errors()[0]["loc"]))
         raise _refused(
@@ -318,20 +360,11 @@ def _read_description(data: bytes, name: str) -> Vm:
         raise _refused(
             name, f"machine.json in it cannot be read: {exc}", "export it again"
         ) from None
+    try:
+        registry.validate_devices(machine)
+    except VmInvalidError as exc:
+        raise _refused(name, f"machine.json in it is wrong: {exc.what}", exc.remedy) from None
     return machine
-
-
-def _words(machine: Vm) -> list[tuple[str, list[str]]]:
-    """The fields of the description that become QEMU options, with their allowed forms."""
-    ports = [port for nic in machine.nics for port in nic.publish]
-    return [
-        (NAME_PATTERN, [machine.name]),
-        (r"[A-Za-z0-9.-]*", [machine.machine_type]),
-        (r"[A-Za-z0-9.,+=_-]*", [machine.cpu_model]),
-        (r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}", [nic.mac for nic in machine.nics]),
-        (r"[A-Za-z0-9_.-]{0,15}", [nic.bridge or "" for nic in machine.nics]),
-        (r"[0-9A-Fa-f.:]*", [port.host_address for port in ports]),
-    ]
 
 
 async def _extract(
@@ -367,61 +400,51 @@ async def _extract(
             await trio.to_thread.run_sync(copy, member)
 
 
-async def _settle(contents: _Contents, place: Path, pool: Pool, id: str, name: str) -> Unpacked:
-    """Look into what was extracted, then give each file its place."""
-    machine = contents.machine
-    moves: list[tuple[str, str, bool]] = []
+def _relocated(contents: _Contents, pool: Pool, id: str, name: str) -> tuple[Vm, dict[str, Image]]:
+    """The VM as *id* in *pool*, and the images for its media by their names in the archive. No file name or
+    image id of the archive's is used."""
+    original = contents.machine
+
+    def image(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
+        size_bytes = contents.members[member][1]
+        return Image(
+            id=_image_id(id, use),
+            name=f"{original.name[:50].rstrip('-.')}-{member.removesuffix('.iso')[:12].rstrip('-')}",
+            kind=kind,
+            pool=pool.name,
+            file=f"{_image_id(id, use)}.{kind}",
+            format="raw",
+            sha256=contents.sums[member],
+            size_bytes=size_bytes,
+            file_bytes=size_bytes,
+            source=name,
+        )
+
+    media = {part: image(part, part, "boot") for part in BOOT if getattr(original, part)}
+    changes: dict[str, Any] = {part: one.id for part, one in media.items()}
     disks = []
-    for disk in machine.disks:
-        if disk.kind == "disk":
-            member = f"{disk.name}.qcow2"
-            found = await images.inspect(place / member, name=f"{member} of {name}", kind="disk")
-            if found.format != "qcow2":
-                raise _refused(name, f"{member} in it is no qcow2 file", "export the machine again")
-            file = volumes.first_file(id, disk.name)
-            moves.append((member, file, True))
-            changes = {"file": file, "size_bytes": found.size_bytes, "image": None}
-            disk = disk.model_copy(update={**changes, "pool": pool.name, "format": "qcow2"})
-        else:
-            file = f"{volumes.directory_of(id)}/{SEED}"
-            disk = disk.model_copy(update={"file": file, "pool": pool.name, "format": "raw"})
-        disks.append(disk)
-    new = []
-    for part in BOOT:
-        if getattr(machine, part):
-            image = Image(
-                id=boot_image_id(id, part),
-                name=f"{machine.name[:50].rstrip('-.')}-{part}",
-                kind="boot",
-                pool=pool.name,
-                file=f"{boot_image_id(id, part)}.boot",
-                format="raw",
-                sha256=contents.sums[part],
-                size_bytes=contents.members[part][1],
-                file_bytes=contents.members[part][1],
-                source=name,
-            )
-            new.append(image)
-            moves.append((part, images.image_file(image), False))
-    if VARIABLES in contents.members:
-        moves.append((VARIABLES, volumes.variables_file(id), True))
-    machine = machine.model_copy(
-        update={"id": id, "pool": pool.name, "disks": tuple(disks)}
-        | {part: boot_image_id(id, part) for part in BOOT if getattr(machine, part)}
-    )
+    for disk in original.disks:
+        if disk in registry.cdroms(original):
+            iso = media[_iso_member(disk)] = image(_iso_member(disk), f"ide{disk.slot}", "iso")
+            disks.append(with_iso(disk, iso))
+        elif (copy := registry.drive_of(disk).copied_to(id, pool.name)) is not None:
+            disks.append(copy.model_copy(update={"image": None}))
+    changes |= {"id": id, "pool": pool.name, "disks": tuple(disks)}
+    changes["instance_id"] = instance_id(original)
+    return _portable(original).model_copy(update=changes), media
 
-    seeds = [disk for disk in disks if disk.kind == "seed"]
-    seed = seed_image(machine) if seeds else b""
 
-    def settle() -> None:
-        for disk in seeds:
-            (place / SEED).write_bytes(seed)
-            moves.append((SEED, disk.file, False))
-        for member, file, written in moves:
-            publish(pool, place / member, file, written=written)
-
-    await trio.to_thread.run_sync(settle)
-    return Unpacked(machine, tuple(new))
+async def _with_checked_disks(vm: Vm, place: Path, name: str) -> Vm:
+    """*vm* with the real sizes of the disks in *place*, which must be sound and have no backing file."""
+    checked = {}
+    for disk in registry.writable_disks(vm):
+        member = _disk_member(disk)
+        found = await images.inspect(place / member, name=f"{member} of {name}", kind="disk")
+        if found.format != "qcow2":
+            raise _refused(name, f"{member} in it is not a qcow2 file", "export the VM again")
+        changes = {"size_bytes": found.size_bytes, "format": "qcow2"}
+        checked[disk.name] = disk.model_copy(update=changes)
+    return vm.model_copy(update={"disks": tuple(checked.get(one.name, one) for one in vm.disks)})
 
 
 async def _clear(place: Path) -> None:
@@ -434,4 +457,4 @@ def _truncated(name: str) -> VmInvalidError:
 
 
 def _refused(name: str, why: str, remedy: str) -> VmInvalidError:
-    return VmInvalidError(f"cannot import the machine in {name}", why=why, remedy=remedy)
+    return VmInvalidError(f"cannot import the VM in {name}", why=why, remedy=remedy)

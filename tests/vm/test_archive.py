@@ -51,6 +51,7 @@ async def _machine(pools: Pools, tmp_path: Path) -> tuple[Vm, dict[str, Image]]:
         id=id,
         name="web",
         memory_bytes=MIB,
+        firmware="uefi",
         kernel=kernel.id,
         disks=(
             disk,
@@ -60,28 +61,31 @@ async def _machine(pools: Pools, tmp_path: Path) -> tuple[Vm, dict[str, Image]]:
         nics=(Nic(mac="52:54:00:00:00:01"),),
         snapshots=(Snapshot(name="before", disks={disk.id: root}),),
     )
-    pool.place(volumes.variables_file(id)).write_bytes(b"variables")
-    return machine, {"kernel": kernel}
+    (pool.images / "x.iso").write_bytes(b"iso")
+    return machine, {kernel.id: kernel}
 
 
 def _shell(*command: str | Path, cwd: Path | None = None) -> None:
     subprocess.run(command, check=True, cwd=cwd)
 
 
-async def _export(
-    pools: Pools, machine: Vm, boot: dict[str, Image], path: Path, **more: object
-) -> str:
+async def _export(pools: Pools, machine: Vm, boot: dict[str, Image], path: Path) -> str:
     with open(path, "wb") as file:
 
         async def send(data: bytes) -> None:
             file.write(data)
 
-        return await export(pools, machine, send, boot=boot, **more)  # type: ignore[arg-type]
+        state = {"uefi-variables.fd": b"variables"}
+        return await export(pools, machine, send, images=boot, state=state)
 
 
 async def _import(pools: Pools, path: Path, id: str) -> Unpacked:
+    async def unchanged(vm: Vm) -> Vm:
+        return vm
+
     pool = pools.get("local")
-    return await unpack(pools, await receive(pools, pool, chunks(path), path.name), pool, id)
+    received = await receive(pools, pool, chunks(path), path.name)
+    return await unpack(pools, received, pool, id, unchanged)
 
 
 async def test_a_machine_comes_back_as_it_was(
@@ -104,7 +108,9 @@ async def test_a_machine_comes_back_as_it_was(
 
     id = new_id()
     found = await _import(pools, path, id)
-    root, seed = found.machine.disks
+    root, seed, iso = found.machine.disks
+    assert pool.place(iso.file).read_bytes() == b"iso"
+    assert found.machine.instance_id == machine.id
     assert (found.machine.id, found.machine.name, found.machine.snapshots) == (id, "web", ())
     assert (root.file, root.size_bytes, root.image) == (f"machines/{id}/root.qcow2", 16 * MIB, None)
     assert content(pool.place(root.file), 0, 16 * MIB) == content(
@@ -113,26 +119,13 @@ async def test_a_machine_comes_back_as_it_was(
     assert pool.place(seed.file).read_bytes() == seed_image(found.machine)
     assert found.machine.kernel == found.images[0].id
     assert (pool.images / found.images[0].file).read_bytes() == b"kernel" * 1000
-    assert pool.place(volumes.variables_file(id)).read_bytes() == b"variables"
+    assert (pool.machines / id / "uefi-variables.fd").read_bytes() == b"variables"
     assert not list(pool.incoming.iterdir())
 
     for _ in range(2):
         await remove_unpacked(pool, id)
-    assert len(list(pool.images.iterdir())) == 2
+    assert len(list(pool.images.iterdir())) == 3
     assert len(list(pool.machines.iterdir())) == 1
-
-
-async def test_a_snapshot_is_exported_as_it_was(
-    data_directory: DataDirectory, tmp_path: Path
-) -> None:
-    pools = await ready_pools(data_directory)
-    machine, boot = await _machine(pools, tmp_path)
-    since = Disk(name="data", file=volumes.first_file(machine.id, "data"), size_bytes=1, slot=11)
-    machine = machine.model_copy(update={"disks": (*machine.disks, since)})
-    await _export(pools, machine, boot, tmp_path / "a.tar", snapshot=machine.snapshots[0])
-    found = await _import(pools, tmp_path / "a.tar", new_id())
-    path = pools.get("local").place(found.machine.disks[0].file)
-    assert content(path, 4 * MIB, 65536) == b"\1" * 65536
 
 
 async def test_an_archive_that_people_packed_again_is_taken(
@@ -238,9 +231,9 @@ async def test_what_is_no_sound_archive_is_refused_and_leaves_nothing(
             lambda: _repack(good, bad, lambda m: m.update({"root.qcow2": overlay.read_bytes()})),
         ),
         ("wrong at memory_bytes", lambda: _repack(good, bad, _described(memory_bytes="much"))),
-        ("'a/b' cannot stand", lambda: _repack(good, bad, _described(name="a/b"))),
+        ("'a/b' is not a valid", lambda: _repack(good, bad, _described(name="a/b"))),
         (
-            "'pc,dumpdtb=x' cannot",
+            "'pc,dumpdtb=x' is not a valid",
             lambda: _repack(good, bad, _described(machine_type="pc,dumpdtb=x")),
         ),
         ("cannot be read", lambda: _repack(good, bad, lambda m: m.update({"machine.json": b"[]"}))),

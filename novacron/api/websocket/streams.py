@@ -6,6 +6,7 @@ Binary messages are data. Text is JSON: ``{"end": true}`` where one side has sen
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import json
 import math
@@ -154,7 +155,9 @@ class Streams(Group):
         """The archive of an exported machine, sent as an image is."""
         machines: Any = self._orchestration.machines
         await stream.accept()
-        task = await machines.receive(request.name or "", request.size, str(caller), _sent(stream))
+        task = await machines.receive(
+            request.name or "", request.size, str(caller), _sent(stream), request.pool
+        )
         await stream.tell(self._started(task))
 
     async def export_vm(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
@@ -162,16 +165,16 @@ class Streams(Group):
         import hashlib
 
         machines: Any = self._orchestration.machines
-        chunks = machines.send(request.vm, str(caller))
         found = hashlib.sha256()
-        # The first part before the stream opens: what cannot be exported is refused as any call.
-        chunk = await anext(chunks, b"")
-        await stream.accept()
-        while chunk:
-            found.update(chunk)
-            for start in range(0, len(chunk), MESSAGE):
-                await stream.send(bytes(chunk[start : start + MESSAGE]))
+        async with contextlib.aclosing(machines.send(request.vm, str(caller))) as chunks:
+            # The first part before the stream opens: what cannot be exported is refused as any call.
             chunk = await anext(chunks, b"")
+            await stream.accept()
+            while chunk:
+                found.update(chunk)
+                for start in range(0, len(chunk), MESSAGE):
+                    await stream.send(bytes(chunk[start : start + MESSAGE]))
+                chunk = await anext(chunks, b"")
         await stream.tell({"end": True, "sha256": found.hexdigest()})
 
     def rows(self) -> tuple[StreamRow, ...]:

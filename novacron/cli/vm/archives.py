@@ -49,6 +49,7 @@ def register(actions: Subparsers) -> None:
     bring.add_argument(
         "--name", type=name, metavar="NAME", help="its name (default: the one it had)"
     )
+    bring.add_argument("--pool", metavar="POOL", help="storage pool for its disks (default: local)")
     add_task_options(bring)
 
 
@@ -130,7 +131,7 @@ async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[in
 
 def import_vm(args: argparse.Namespace) -> int:
     with Work(args) as work:
-        task = upload(work, "vms/import", {"name": args.name}, args.file)
+        task = upload(work, "vms/import", {"name": args.name, "pool": args.pool}, args.file)
         return work.carry_out(
             [lambda client: {"task": task}],
             lambda task: (

@@ -1,30 +1,46 @@
-"""Copies of machines, of their disks as they are or as they were at a snapshot.
+"""Clones of a VM as it is now, or as it was at a snapshot.
 
-A copy stands on the image that its original was made from, where both are in one pool, and on nothing
-of the original: either can be deleted. What the original wrote since is copied.
+A clone is backed by its original's image where both are in one pool, and by nothing of the original:
+either can be deleted.
 """
 
 from __future__ import annotations
 
-import shutil
+from functools import partial
 
-import trio
+from pydantic import Field
 
 from novacron.orchestration.requests import CloneVm
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.tasks.record import TaskArguments
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.snapshots import Snapshots, as_it_was
 from novacron.orchestration.vms.views import summary
-from novacron.vm.cloud_init.seed import write_seed
+from novacron.vm.devices import registry, state_files
+from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live import live_layers
-from novacron.vm.spec import Disk, Nic, Vm, new_id
+from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec, new_id
 from novacron.vm.storage import volumes
 from novacron.vm.storage.pools import Pools
+
+
+class CreateClone(TaskArguments):
+    KIND = "vm.clone"
+    original: str
+    machine: Vm
+    """The clone as it looked at submission. Only its id and name count: earlier tasks may change the
+    original."""
+    start: bool
+    snapshot: bool
+    """Whether the source is a snapshot."""
+    snapshot_id: str | None = None
+    sources: dict[str, tuple[str, str | None]] = Field(default_factory=dict)
+    """Stored by earlier releases instead of the snapshot's id: pairs of disk id and volume."""
 
 
 class Clones:
@@ -47,99 +63,96 @@ class Clones:
         self._tasks = tasks
         self._layers = layers
         self._snapshots = snapshots
-        tasks.handle("vm.clone", self._clone)
+        tasks.register(CreateClone, self._clone)
 
-    async def clone(self, wanted: CloneVm, caller: str) -> Task:
-        """Make a machine with the same disks, but an id, addresses and a host name of its own. It
-        publishes no ports: its original has them.
+    async def clone(self, request: CloneVm, caller: str) -> Task:
+        """Create a VM with the same content, but its own id, MAC addresses and host name.
 
-        Raises VmError: the name is taken, or there is no room.
+        Raises VmError: admission refuses it, or there is no such snapshot.
         """
-        original = self._inventory.machine(wanted.vm)
-        self._admission.check_cordon(wanted.name)
-        self._inventory.check_name(wanted.name)
-        if wanted.snapshot is not None:
-            original = as_it_was(original, self._snapshots.find(original, wanted.snapshot))
-        clone = copy_of(original, wanted.name)
-        self._admission.check_size(clone)
-        if wanted.start:
-            self._admission.check_room(clone, self._power.running())
-        return await self._tasks.submit(
-            "vm.clone",
-            clone.name,
-            {
-                "original": original.id,
-                "snapshot": wanted.snapshot is not None,
-                # Each with the file that it is copied from; None: what the disk writes to then.
-                "sources": {
-                    copy.id: (disk.id, disk.file if wanted.snapshot else None)
-                    for disk, copy in zip(original.disks, clone.disks, strict=True)
-                },
-                "machine": clone.model_dump(mode="json"),
-                "start": wanted.start,
-            },
-            caller=caller,
-            holds=[clone.id, original.id],
+        original = self._inventory.machine(request.vm)
+        snapshot = None
+        if request.snapshot is not None:
+            snapshot = self._snapshots.find(original, request.snapshot)
+        clone = copy_of(as_it_was(original, snapshot) if snapshot else original, request.name)
+        await self._admission.admit(clone, Purpose.CLONE, runs=request.start)
+        arguments = CreateClone(
+            original=original.id,
+            machine=clone,
+            start=request.start,
+            snapshot=snapshot is not None,
+            snapshot_id=snapshot.id if snapshot else None,
         )
+        holds = [clone.id, original.id]
+        return await self._tasks.enqueue(arguments, clone.name, caller=caller, holds=holds)
 
-    async def _clone(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        clone = Vm.model_validate(arguments["machine"])
-        original = self._inventory.machine(arguments["original"])
-        self._inventory.check_name(clone.name)
-        await running.undo_with("remove_machine", self._inventory.to_record(clone), id=clone.id)
+    async def _clone(self, task: TaskContext, arguments: CreateClone) -> None:
+        # First: it settles an interrupted merge, which may change the record.
+        guest = None if arguments.snapshot else await self._layers.guest(arguments.original)
+        source = self._inventory.machine(arguments.original)
+        snapshot = _snapshot_of(source, arguments) if arguments.snapshot else None
+        if snapshot is not None:
+            source = as_it_was(source, snapshot)
+        clone = copy_of(source, arguments.machine.name, arguments.machine.id)
+        await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
+        await task.undo_with("remove_machine", self._inventory.to_record(clone), id=clone.id)
         self._inventory.cache(clone)
-        written = {disk.id: disk.file for disk in original.disks}
-        guest = None if arguments["snapshot"] else await self._layers.guest(original.id)
         if guest is not None:
-            running.progress(f"putting layers on the disks of {original.name}")
-            await live_layers.put_on(guest, await self._layers.prepare(running, original))
-        for copy in clone.disks:
-            id, file = arguments["sources"][copy.id]
-            if copy.kind == "disk":
-                await self._copy(running, copy, file or written[id])
-            elif copy.kind == "seed":
-                await write_seed(self._pools.get(copy.pool), clone)
-        if clone.firmware == "uefi":
-            home = self._pools.get(clone.pool)
-            old, new = (home.place(volumes.variables_file(one.id)) for one in (original, clone))
-            await trio.to_thread.run_sync(lambda: shutil.copyfile(old, new))
+            captured = await capture(task, self._pools, self._layers, source, guest)
+        else:
+            copies = snapshot.state_files if snapshot else {}
+            captured = Capture(source, await state_files.read_all(self._pools, source, copies))
+        await registry.create_files(self._pools, clone)
+        await state_files.write_all(self._pools, clone, captured.state)
+        for disk, copy in zip(*map(registry.writable_disks, (source, clone)), strict=True):
+            await self._copy(task, disk, copy)
         if guest is not None:
-            await self._layers.tidy(original.id, running=running)
-        if arguments["start"]:
-            running.progress("starting it")
-            clone = await self._power.make_bootable(clone.model_copy(update={"wanted": "running"}))
-            await self._power.start(clone)
+            await self._layers.tidy(source.id, running=task)
+        if arguments.start:
+            task.progress(f"starting {clone.name}")
+            await self._power.start(await self._inventory.update(clone.id, wanted="running"))
+        clone = self._inventory.machine(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
-        await running.commit(self._inventory.to_record(clone), result={"vm": shown})
-        self._inventory.cache(clone)
+        await task.commit(result={"vm": shown, "frozen": captured.frozen})
 
-    async def _copy(self, running: TaskContext, disk: Disk, file: str) -> None:
-        pool = self._pools.get(disk.pool)
-        image = self._inventory.images.get(disk.image) if disk.image else None
-
-        def tell(part: float) -> None:
-            running.progress(f"copying {disk.name}", round(part * 100), 100, "")
-
-        await volumes.copy(self._pools, pool, file, pool, disk.file, image, tell)
+    async def _copy(self, task: TaskContext, source: Disk, copy: Disk) -> None:
+        image = self._inventory.images.get(source.image) if source.image else None
+        pool = self._pools.get(source.pool)
+        report = partial(_report, task, source.name)
+        await volumes.copy(self._pools, pool, source.file, pool, copy.file, image, report)
 
 
-def copy_of(machine: Vm, name: str) -> Vm:
-    """The description of a new machine like *machine*."""
-    id = new_id()
-    disks = []
-    for disk in machine.disks:
-        file = disk.file
-        if disk.kind == "disk":
-            file = volumes.first_file(id, disk.name)
-        elif disk.kind == "seed":
-            file = f"{volumes.directory_of(id)}/seed.iso"
-        disks.append(disk.model_copy(update={"id": new_id(), "file": file}))
-    nics = [
-        Nic(kind=nic.kind, bridge=nic.bridge, mac=new_mac(), slot=nic.slot) for nic in machine.nics
-    ]
-    own = {"id": id, "name": name, "disks": tuple(disks), "nics": tuple(nics)}
-    fresh = {"snapshots": (), "current": None, "wanted": "stopped", "taken": None}
-    return Vm.model_validate(
-        machine.model_copy(update=own | fresh).model_dump(exclude={"created_at"})
+def copy_of(vm: Vm, name: str, id: str = "") -> Vm:
+    """A new, stopped VM with the spec of *vm*. It publishes no ports, which the original has, and is a new
+    instance to cloud-init."""
+    id = id or new_id()
+    drives = (registry.drive_of(disk).copied_to(id, disk.pool) for disk in vm.disks)
+    own = {
+        "id": id,
+        "name": name,
+        "instance_id": None,
+        "protect": False,
+        "disks": [disk.model_copy(update={"id": new_id()}) for disk in drives if disk is not None],
+        "nics": [
+            Nic(kind=nic.kind, bridge=nic.bridge, mac=new_mac(), slot=nic.slot) for nic in vm.nics
+        ],
+    }
+    return Vm.model_validate(vm.model_dump(include=set(VmSpec.model_fields)) | own)
+
+
+def _snapshot_of(vm: Vm, arguments: CreateClone) -> Snapshot:
+    sources = set(arguments.sources.values())
+    for snapshot in vm.snapshots:
+        if snapshot.id == arguments.snapshot_id:
+            return snapshot
+        if sources and sources.issuperset(snapshot.disks.items()):
+            return snapshot
+    raise VmNotFoundError(
+        f"cannot clone {vm.name}",
+        why="the snapshot was deleted while the task waited",
+        remedy=f"choose another: novacron vm snapshots {vm.name}",
     )
+
+
+def _report(task: TaskContext, disk_name: str, fraction: float) -> None:
+    task.progress(f"copying {disk_name}", round(fraction * 100), 100, "")

@@ -19,13 +19,14 @@ from novacron.orchestration.requests import (
 )
 from novacron.orchestration.tasks.queue import Task, Tasks
 from novacron.orchestration.vms.admission import Admission, Purpose
-from novacron.orchestration.vms.archives import Archives
 from novacron.orchestration.vms.blueprint import describe, edited, needs_restart
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.exports import Exports
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.guest_access import GuestAccess
+from novacron.orchestration.vms.imports import Imports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import PowerCommands
@@ -59,7 +60,8 @@ class Machines:
         snapshots: Snapshots,
         disks: Disks,
         clones: Clones,
-        archives: Archives,
+        exports: Exports,
+        imports: Imports,
         commands: PowerCommands,
         access: GuestAccess,
         node_name: str,
@@ -81,8 +83,8 @@ class Machines:
         self.add_disk = disks.add
         self.resize_disk = disks.resize
         self.remove_disk = disks.remove
-        self.send = archives.send
-        self.receive = archives.receive
+        self.send = exports.send
+        self.receive = imports.receive
         self._commands = commands
         self.start = commands.start
         self.stop = commands.stop

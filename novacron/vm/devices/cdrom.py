@@ -39,6 +39,10 @@ class Cdrom(Drive):
         super().validate()
         pci.check_slot(f"the CD-ROM drive {self.disk.name}", self.disk.slot, IDE_CHANNELS)
 
+    def copied_to(self, vm_id: str, pool: str) -> Disk | None:
+        # A copy boots, so it needs no empty drive. The ISO is shared with the original.
+        return self.disk if self.disk.file else None
+
     def frontend(self) -> dict[str, Any]:
         medium = {"drive": self.node_name} if self.disk.file else {}
         bus = f"ide.{self.disk.slot}"

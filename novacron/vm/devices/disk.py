@@ -7,8 +7,9 @@ from typing import Any
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import LaunchContext, Sandbox, with_failover_options
 from novacron.vm.devices.drive import VirtioDrive
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import first_file
 
 
 class VirtioDisk(VirtioDrive):
@@ -20,6 +21,11 @@ class VirtioDisk(VirtioDrive):
 
     def removal_blocker(self) -> str:
         return "the VM boots from it" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
+
+    def copied_to(self, vm_id: str, pool: str) -> Disk:
+        return self.disk.model_copy(
+            update={"pool": pool, "file": first_file(vm_id, self.disk.name)}
+        )
 
     def frontend(self) -> dict[str, Any]:
         # A full pool pauses the VM until there is space; other errors reach the guest.

@@ -30,6 +30,10 @@ class Drive(Device):
         """Why the VM cannot do without it; empty if it can."""
         return ""
 
+    def copied_to(self, vm_id: str, pool: str) -> Disk | None:
+        """This drive in a new VM that keeps its files in *pool*; None if a copy leaves it out."""
+        raise NotImplementedError
+
     def frontend(self) -> dict[str, Any]:
         """The arguments of ``-device`` and ``device_add``."""
         raise NotImplementedError

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 
 from novacron.vm.devices import pci
-from novacron.vm.devices.cdrom import Cdrom
+from novacron.vm.devices.cdrom import Cdrom, with_iso
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, StateFile, check_form
 from novacron.vm.devices.disk import VirtioDisk
 from novacron.vm.devices.display import VncDisplay
@@ -19,7 +19,7 @@ from novacron.vm.devices.onboard import Onboard
 from novacron.vm.devices.seed import CloudInitSeed
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import FIRST_DEVICE_DESCRIPTOR, DeviceOptions
-from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.spec import Disk, Hardware, Image, Vm
 from novacron.vm.storage.pools import Pools
 
 _DRIVES: Mapping[str, type[Drive]] = {"disk": VirtioDisk, "cdrom": Cdrom, "seed": CloudInitSeed}
@@ -55,6 +55,18 @@ def required_images(hardware: Hardware) -> set[str]:
     """Ids of the ISOs, kernel and initrd. A disk's base image is not among them: a disk can be copied
     without it."""
     return {id for device in devices_of(hardware) for id in device.required_images()}
+
+
+def with_image(vm: Vm, replaced_id: str, image: Image) -> Vm:
+    """*vm* with *image* wherever it required the image *replaced_id*."""
+    changes: dict[str, object] = {
+        part: image.id for part in ("kernel", "initrd") if getattr(vm, part) == replaced_id
+    }
+    changes["disks"] = tuple(
+        with_iso(disk, image) if replaced_id in drive_of(disk).required_images() else disk
+        for disk in vm.disks
+    )
+    return vm.model_copy(update=changes)
 
 
 def state_files(vm: Vm) -> list[StateFile]:

@@ -33,6 +33,9 @@ class CloudInitSeed(VirtioDrive):
     def removal_blocker(self) -> str:
         return "cloud-init reads the guest's host name and SSH keys from it"
 
+    def copied_to(self, vm_id: str, pool: str) -> Disk:
+        return seed_disk(vm_id, pool)
+
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         if self.disk.pool not in skip_pools:
             await write_seed(pools.get(self.disk.pool), vm)

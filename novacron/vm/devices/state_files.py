@@ -62,6 +62,17 @@ async def remove(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
         await volumes.remove(pools.get(vm.pool), file)
 
 
+async def read_all(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> dict[str, bytes]:
+    """The content of each state file by its name; see :func:`as_saved`."""
+    return {file.name: await read(pools, file) for file in as_saved(vm, copies)}
+
+
+async def write_all(pools: Pools, vm: Vm, contents: Mapping[str, bytes]) -> None:
+    """Give the stopped *vm* the state that :func:`read_all` returned for another."""
+    for file in state_files(vm):
+        await write(pools, file, contents[file.name])
+
+
 async def read(pools: Pools, file: StateFile) -> bytes:
     """Raises VmNotFoundError, VmError."""
     path = pools.get(file.pool).place(file.file)

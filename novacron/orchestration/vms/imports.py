@@ -1,0 +1,136 @@
+"""Imports: a VM created from an archive. The pool needs twice the archive's size while it is unpacked."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable
+from functools import partial
+
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.views import summary
+from novacron.vm import archive
+from novacron.vm.cloud_init.seed import instance_id
+from novacron.vm.devices.registry import with_image
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.spec import Image, Vm, new_id
+from novacron.vm.storage import images
+from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.pools import LOCAL, Pool, Pools
+
+
+class Import(TaskArguments):
+    KIND = "vm.import"
+    id: str
+    name: str
+    """Empty: the name in the archive."""
+    received: archive.StoredUpload
+
+
+class RemoveImport(UndoStep):
+    KIND = "remove_import"
+    id: str
+    pool: str
+
+
+class Imports:
+    def __init__(
+        self, inventory: Inventory, pools: Pools, power: Power, admission: Admission, tasks: Tasks
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._power = power
+        self._admission = admission
+        self._tasks = tasks
+        tasks.register(Import, self._import)
+        tasks.register_undo(RemoveImport, self._remove, safe_later=True)
+
+    async def receive(
+        self, name: str, size: int, caller: str, chunks: AsyncIterable[bytes], pool: str = LOCAL
+    ) -> Task:
+        """Receive an archive into *pool*, where its task creates a stopped VM with a new id. An empty *name*
+        keeps the one in the archive.
+
+        Raises VmError: the name is taken, the node is cordoned, or the pool is unknown, absent or full.
+        """
+        subject = name or "a VM"
+        self._admission.check_new(subject)
+        target = self._pools.get(pool)
+        received = await receive(self._pools, target, chunks, name or "the archive", size=size)
+        arguments = Import(id=new_id(), name=name, received=archive.store_upload(received))
+        return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
+
+    async def _import(self, task: TaskContext, arguments: Import) -> None:
+        received = archive.load_upload(arguments.received)
+        pool = self._pools.get(received.pool)
+        await task.record_undo(RemoveImport(id=arguments.id, pool=pool.name))
+        vm, unpacked_images = await archive.unpack(
+            self._pools,
+            received,
+            pool,
+            arguments.id,
+            partial(self._adapt, arguments.name),
+            lambda done, total: task.progress("unpacking", done, total, "bytes"),
+        )
+        # Unpacking takes long: the name may have been taken meanwhile.
+        await self._admission.admit(vm, Purpose.IMPORT)
+        new_images = []
+        duplicates = []
+        for image in unpacked_images:
+            if (known := self._same_content(image, pool)) is not None:
+                vm = with_image(vm, image.id, known)
+                duplicates.append(image.id)
+            else:
+                new_images.append(image.model_copy(update={"name": self._free_name(image.name)}))
+        for id in duplicates:
+            await images.remove(pool, id)
+        await task.commit(
+            *map(self._inventory.image_changes, new_images),
+            self._inventory.to_record(vm),
+            result={"vm": summary(vm, self._power, "", "")},
+        )
+        for image in new_images:
+            self._inventory.image_kept(image)
+        self._inventory.cache(vm)
+
+    async def _adapt(self, name: str, vm: Vm) -> Vm:
+        """*vm* with its name here, and with the identity of its original only if it takes its place."""
+        others = self._inventory.machines.values()
+        original_is_here = any(instance_id(other) == vm.instance_id for other in others)
+        replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
+        taken = {nic.mac.lower() for other in others for nic in other.nics}
+        nics = tuple(
+            nic.model_copy(update={"id": new_id(), "mac": new_mac()})
+            if nic.mac.lower() in taken
+            else nic
+            for nic in vm.nics
+        )
+        instance = vm.instance_id if replaces else None
+        vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
+        await self._admission.admit(vm, Purpose.IMPORT)
+        return vm
+
+    def _same_content(self, image: Image, pool: Pool) -> Image | None:
+        """An image here that can stand in. Other nodes reach a VM in a shared pool, but not a local image."""
+        for known in self._inventory.images.values():
+            reachable = known.pool == pool.name or not pool.shared
+            if reachable and (known.kind, known.sha256) == (image.kind, image.sha256):
+                return known
+        return None
+
+    def _free_name(self, name: str) -> str:
+        try:
+            self._inventory.image(name)
+        except VmNotFoundError:
+            return name
+        return f"{name[:50]}-{new_id()[:8]}"
+
+    async def _remove(self, step: RemoveImport) -> None:
+        # The id is the task's own, and on record only if the task has succeeded.
+        if step.id not in self._inventory.machines:
+            pool = self._pools.get(step.pool)
+            async with self._pools.changing(pool):
+                await archive.remove_unpacked(pool, step.id)

@@ -1,0 +1,107 @@
+"""A clone, an export or a memory snapshot is the whole VM, as it is when the task runs."""
+
+import contextlib
+
+import pytest
+import trio
+
+from novacron.orchestration.requests import AddDisk, CloneVm, DeleteVm, EditVm, RemoveDisk
+from novacron.vm.cloud_init.seed import instance_id, seed_image
+from novacron.vm.devices import state_files
+from novacron.vm.devices.registry import cdroms, writable_disks
+from novacron.vm.errors import VmConflictError
+from tests.orchestration.hosts import MIB, bring, create, ended, layers, restore, take, until
+from tests.orchestration.vms.test_archives import idle, parts_of
+
+ISO = (bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0")
+
+
+async def with_iso(parts, tmp_path, **more):
+    (tmp_path / "setup.iso").write_bytes(ISO)
+    await bring(parts, "setup", tmp_path / "setup.iso", "iso")
+    return await create(parts, "web", iso="setup", **more)
+
+
+async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host, tmp_path):
+    (tmp_path / "tank").mkdir()
+    async with host.running(pools={"tank": str(tmp_path / "tank")}) as parts:
+        original = await with_iso(parts, tmp_path, start=False, user_data="#!/bin/sh")
+        data = b"".join([chunk async for chunk in parts.machines.send("web", "test")])
+
+        async def imported(name, pool="local"):
+            task = await parts.machines.receive(name, 0, "test", parts_of(data), pool)
+            return parts.inventory.machine((await ended(parts, task))["vm"]["id"])
+
+        await idle(parts)
+        await parts.machines.edit(EditVm(vm="web", name="old"))
+        beside = await imported("")
+        assert instance_id(beside) == beside.id
+        assert cdroms(beside)[0].image == cdroms(original)[0].image
+        for name in ("old", "web"):
+            await ended(parts, await parts.machines.delete(DeleteVm(vm=name), "test"))
+        await parts.images.delete("setup")
+
+        restored = await imported("", "tank")
+        assert instance_id(restored) == original.id
+        tank = parts.pools.get("tank")
+        assert {disk.pool for disk in restored.disks} == {"tank"}
+        assert tank.place(cdroms(restored)[0].file).read_bytes() == ISO
+        assert original.id.encode() in seed_image(restored)
+        assert (tank.machines / restored.id / "seed.iso").read_bytes() == seed_image(restored)
+        await ended(parts, await parts.machines.clone(CloneVm(vm="web", name="copy"), "test"))
+        assert parts.inventory.machine("copy").instance_id is None
+
+
+async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False, firmware="uefi")
+        state = {"uefi-variables.fd": b"boot entries"}
+        await state_files.write_all(parts.pools, vm, state)
+        await parts.machines.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
+        await ended(parts, await parts.machines.clone(CloneVm(vm="web", name="copy"), "test"))
+        copy = parts.inventory.machine("copy")
+        assert [disk.name for disk in writable_disks(copy)] == ["root", "data"]
+        assert await state_files.read_all(parts.pools, copy, {}) == state
+
+
+async def test_the_snapshot_of_an_export_does_not_outlive_a_crash(host):
+    async with host.running() as parts:
+        await create(parts, "web", start=False)
+        async with contextlib.aclosing(parts.machines.send("web", "test")) as chunks:
+            await anext(chunks)
+            parts.tasks.close()  # The clean-up is queued, and never runs.
+        await until(lambda: len(parts.tasks.list("active")) == 1)
+        await parts.tasks.cancel(parts.tasks.list("active")[0]["id"])
+        assert parts.inventory.machine("web").snapshots[0].temporary
+    async with host.running() as parts, trio.open_nursery() as nursery:
+        nursery.start_soon(parts.exports.sweep)
+        await until(lambda: not parts.inventory.machine("web").snapshots)
+        await idle(parts)
+        assert len(layers(parts)) == 1
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("how", ["edit", "disk remove"])
+async def test_an_ejected_iso_leaves_qemu_and_saved_memory(host, tmp_path, how):
+    async with host.running() as parts:
+        vm = await with_iso(parts, tmp_path)
+        if how == "edit":
+            await parts.machines.edit(EditVm(vm="web", eject=True))
+        else:
+            task = await parts.machines.remove_disk(RemoveDisk(vm="web", disk="cdrom"), "test")
+            await ended(parts, task)
+        await parts.images.delete("setup")
+        await take(parts, "installed")
+        await restore(parts, "installed")
+        blocks = await parts.power.guests[vm.id].execute("query-block")
+        [drive] = [block for block in blocks if "cdrom" in block["qdev"]]
+        assert "inserted" not in drive
+
+
+async def test_an_iso_that_only_qemu_still_has_stays_in_use(host, tmp_path):
+    async with host.running() as parts:
+        vm = await with_iso(parts, tmp_path)
+        # What an eject did in earlier releases.
+        await parts.inventory.update(vm.id, disks=tuple(writable_disks(vm)))
+        with pytest.raises(VmConflictError):
+            await parts.images.delete("setup")

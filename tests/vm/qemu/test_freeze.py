@@ -1,0 +1,80 @@
+"""A guest is thawed however its freeze ends."""
+
+import contextlib
+
+import pytest
+import trio
+
+from novacron.vm.errors import VmConflictError, VmUnresponsiveError
+from novacron.vm.qemu import freeze
+from novacron.vm.qemu.freeze import Freezer
+
+
+class Agent:
+    """Executes every command, but its answers to those in *lost* do not arrive in time."""
+
+    def __init__(self, status="thawed", lost=()):
+        self.status = status
+        self.lost = set(lost)
+        self.reachable = True
+
+    @contextlib.asynccontextmanager
+    async def reserved(self):
+        yield self
+
+    async def call(self, command, within):
+        await trio.lowlevel.checkpoint()
+        verb = command.removeprefix("guest-fsfreeze-")
+        if self.reachable:
+            self.status = {"freeze": "frozen", "thaw": "thawed"}.get(verb, self.status)
+        if verb in self.lost or not self.reachable:
+            raise VmUnresponsiveError("no answer")
+        return self.status
+
+
+async def test_a_cancelled_block_thaws(tmp_path):
+    agent = Agent()
+    with trio.CancelScope() as scope:
+        async with Freezer(agent, tmp_path, "web").frozen() as frozen:
+            assert (frozen, agent.status) == (True, "frozen")
+            scope.cancel()
+            await trio.sleep_forever()
+    assert agent.status == "thawed"
+
+
+async def test_a_freeze_that_times_out_is_thawed_too(tmp_path):
+    agent = Agent(lost={"freeze"})
+    async with Freezer(agent, tmp_path, "web").frozen() as frozen:
+        assert not frozen
+    assert agent.status == "thawed"
+
+
+async def test_the_operators_own_freeze_stays(tmp_path):
+    agent = Agent("frozen")
+    async with Freezer(agent, tmp_path, "web").frozen() as frozen:
+        assert frozen
+    assert agent.status == "frozen"
+
+
+@pytest.mark.parametrize("node_restarts", [False, True])
+async def test_a_failed_thaw_is_retried(tmp_path, monkeypatch, node_restarts):
+    monkeypatch.setattr(freeze, "RETRY_INTERVAL_SECONDS", 0.01)
+    agent = Agent()
+    freezer = Freezer(agent, tmp_path, "web")
+    async with trio.open_nursery() as nursery:
+        if not node_restarts:
+            nursery.start_soon(freezer.run)
+        async with freezer.frozen():
+            agent.reachable = False
+        with pytest.raises(VmConflictError):
+            await freezer.check_thawed()
+        if node_restarts:
+            nursery.start_soon(Freezer(agent, tmp_path, "web").run)
+        agent.reachable = True
+        with trio.fail_after(120):
+            while True:
+                if not await trio.Path(tmp_path / freeze.MARKER).exists():
+                    break
+                await trio.sleep(0.01)
+        nursery.cancel_scope.cancel()
+    assert agent.status == "thawed"
