@@ -12,6 +12,7 @@ from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
+from novacron.vm.devices.registry import cdroms
 from novacron.vm.devices.seed import seed_disk
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL
@@ -90,7 +91,7 @@ def edited(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
         ports = tuple(port.stored() for port in request.publish)
         changes["nics"] = (vm.nics[0].model_copy(update={"publish": ports}), *vm.nics[1:])
     if request.eject:
-        changes["disks"] = tuple(disk for disk in vm.disks if disk.kind != "cdrom")
+        changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdroms(vm))
     # A name that is given now means the VM that has it now.
     given = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in given}
@@ -99,14 +100,10 @@ def edited(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
 
 def needs_restart(before: Vm, after: Vm) -> bool:
     """Whether a running VM takes some of an edit only when it restarts."""
-    return (
-        before.nics != after.nics
-        or before.disks != after.disks
-        or any(
-            one.needs_restart(getattr(after, name))
-            for name, one in SETTINGS.items()
-            if getattr(before, name) != getattr(after, name)
-        )
+    return before.nics != after.nics or any(
+        one.needs_restart(getattr(after, name))
+        for name, one in SETTINGS.items()
+        if getattr(before, name) != getattr(after, name)
     )
 
 

@@ -38,7 +38,8 @@ from novacron.vm.errors import (
     VmConflictError,
     VmNotFoundError,
 )
-from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
+from novacron.vm.live import hot_plug
 from novacron.vm.spec import Vm
 
 
@@ -195,6 +196,9 @@ class Machines:
             self._check_idle(before)
             after = edited(before, request, self._inventory)
             await self._admission.admit(after, Purpose.EDIT, before=before)
+            if request.eject and (guest := self._power.guests.get(id)) is not None:
+                await guest.reached(START_DEADLINE)
+                await hot_plug.eject(self._hypervisor, guest, before)
             with contextlib.suppress(_ChangedMeanwhileError):
                 saved = await self._inventory.modify(id, partial(self._replace, before, after))
                 break
