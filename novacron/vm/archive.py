@@ -29,7 +29,8 @@ from novacron.vm.devices import registry
 from novacron.vm.devices.cdrom import IDE_CHANNELS, with_iso
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
-from novacron.vm.storage import images, volumes
+from novacron.vm.storage import images
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.formats import PACKED
 from novacron.vm.storage.incoming import Progress, Received
 from novacron.vm.storage.pools import Pool, Pools, publish
@@ -72,17 +73,9 @@ async def export(
     media = await _media(pools, vm, images)
     stream = _Stream(send, progress)
     await stream.add(DESCRIPTION, _described(vm))
-    home = pools.get(vm.pool)
     for disk in registry.writable_disks(vm):
-        place = home.new_place()
-        try:
-            target = str(place.relative_to(home.path))
-            source = pools.get(disk.pool)
-            await volumes.flatten(pools, source, disk.file, home, target, compressed=True)
-            await stream.add_file(_disk_member(disk), place)
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(place.unlink, True)
+        async with driver_for(pools, disk.pool).as_qcow2(disk.file) as path:
+            await stream.add_file(_disk_member(disk), path)
     for member, path in media.items():
         await stream.add_file(member, path)
     for member, content in state.items():
@@ -226,9 +219,9 @@ def _image_id(vm_id: str, use: str) -> str:
     return str(uuid.uuid5(uuid.UUID(vm_id), use))
 
 
-async def remove_unpacked(pool: Pool, id: str) -> None:
+async def remove_unpacked(pools: Pools, pool: Pool, id: str) -> None:
     """Roll back :func:`unpack`, however far it came."""
-    await volumes.remove_machine(pool, id)
+    await driver_for(pools, pool.name).delete_vm(id)
     for use in (*BOOT, *(f"ide{channel}" for channel in IDE_CHANNELS)):
         await images.remove(pool, _image_id(id, use))
 

@@ -147,9 +147,8 @@ class Hypervisor:
                 why=f"its QEMU is process {running.pid}",
                 remedy=f"to start it anew, stop it first: novacron vm stop {machine.name}",
             )
-        for disk in machine.disks:
-            if disk.kind == "disk":
-                await driver_for(self._pools, disk.pool).prepare(disk.file)
+        for disk in registry.writable_disks(machine):
+            await driver_for(self._pools, disk.pool).prepare(disk.file)
         await trio.to_thread.run_sync(_prepare, directory)
         await self._save_hardware(machine.id, machine.hardware())
         size = command_line.memory_bytes(machine, accelerator, version)

@@ -42,6 +42,8 @@ class Disk(Stored):
     """Id of the image it was cloned from, or that a cdrom shows."""
     slot: int
     """PCI slot, 10 to 28, for as long as the disk exists; of a cdrom the IDE unit."""
+    ejected: Annotated[bool, Since(2, "an empty CD-ROM drive")] = False
+    """Whether it is a cdrom without an ISO, and so without a file."""
 
 
 class Publish(Stored):

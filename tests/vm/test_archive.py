@@ -112,7 +112,11 @@ async def test_a_machine_comes_back_as_it_was(
     assert pool.place(iso.file).read_bytes() == b"iso"
     assert found.machine.instance_id == machine.id
     assert (found.machine.id, found.machine.name, found.machine.snapshots) == (id, "web", ())
-    assert (root.file, root.size_bytes, root.image) == (f"machines/{id}/root.qcow2", 16 * MIB, None)
+    assert (str(Path(root.file).parent), root.size_bytes, root.image) == (
+        f"machines/{id}",
+        16 * MIB,
+        None,
+    )
     assert content(pool.place(root.file), 0, 16 * MIB) == content(
         pool.place(machine.disks[0].file), 0, 16 * MIB
     )
@@ -123,7 +127,7 @@ async def test_a_machine_comes_back_as_it_was(
     assert not list(pool.incoming.iterdir())
 
     for _ in range(2):
-        await remove_unpacked(pool, id)
+        await remove_unpacked(pools, pool, id)
     assert len(list(pool.images.iterdir())) == 3
     assert len(list(pool.machines.iterdir())) == 1
 
@@ -259,7 +263,7 @@ async def test_who_is_cancelled_leaves_what_can_be_taken_back(
         with trio.move_on_after(delay):
             await _import(pools, tmp_path / "a.tar", id)
         assert not list(pool.incoming.iterdir())
-        await remove_unpacked(pool, id)
+        await remove_unpacked(pools, pool, id)
         assert sorted(pool.path.rglob("*")) == before
         with trio.move_on_after(delay):
             await _export(pools, machine, boot, tmp_path / "b.tar")

@@ -49,10 +49,12 @@ from novacron.orchestration.spec_versions import check_node_holds
 from novacron.orchestration.tasks.progress import RoundsPace
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.exports import check_not_exporting
 from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.power import Power, check_here
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.vm.devices.registry import migration_blockers
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
@@ -202,13 +204,13 @@ class MigrationSource:
         for spec in (vm, described):
             await check_node_holds(self._peers, node, spec, f"cannot migrate {vm.name}")
         known = self._inventory.images
-        for disk in described.disks:
-            if disk.kind == "cdrom" and disk.file and disk.image not in known:
-                raise VmConflictError(
-                    f"cannot migrate {vm.name}",
-                    why="its QEMU still holds an ISO whose image was deleted",
-                    remedy="restart it, or migrate it with --offline",
-                )
+        if blockers := migration_blockers(described, known):
+            raise VmConflictError(
+                f"cannot migrate {vm.name}",
+                why="; ".join(blockers),
+                remedy=f"remove the device; for an ISO: novacron vm edit {vm.name} --eject",
+            )
+        check_not_exporting(vm, f"cannot migrate {vm.name}")
         needed = images_of(vm) | images_of(described)
         images = tuple(image for image in known.values() if image.id in needed)
         files, above = await transfer.snapshot_files(self._pools, vm, images)

@@ -25,8 +25,9 @@ from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec, new_id
-from novacron.vm.storage import volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import Volume
 
 
 class CreateClone(TaskArguments):
@@ -117,9 +118,9 @@ class Clones:
 
     async def _copy(self, task: TaskContext, source: Disk, copy: Disk) -> None:
         image = self._inventory.images.get(source.image) if source.image else None
-        pool = self._pools.get(source.pool)
+        volume = Volume(source.pool, source.file)
         report = partial(_report, task, source.name)
-        await volumes.copy(self._pools, pool, source.file, pool, copy.file, image, report)
+        await driver_for(self._pools, copy.pool).copy_from(copy.file, volume, image, report)
 
 
 def copy_of(vm: Vm, name: str, id: str = "") -> Vm:

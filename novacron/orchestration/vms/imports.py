@@ -131,6 +131,4 @@ class Imports:
     async def _remove(self, step: RemoveImport) -> None:
         # The id is the task's own, and on record only if the task has succeeded.
         if step.id not in self._inventory.machines:
-            pool = self._pools.get(step.pool)
-            async with self._pools.changing(pool):
-                await archive.remove_unpacked(pool, step.id)
+            await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)

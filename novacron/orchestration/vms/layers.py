@@ -208,6 +208,8 @@ class Layers:
             # If another node may run the VM, this record no longer says what is needed.
             check_here(vm)
             guest = await self.guest(id)
+            # An export reads the chain below its snapshot, whose deletion merges what is left.
+            delete_only = delete_only or any(snapshot.temporary for snapshot in vm.snapshots)
             refusals = []
             try:
                 for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):

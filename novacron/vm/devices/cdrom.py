@@ -6,7 +6,7 @@ snapshots.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Container
 from typing import Any
 
 from novacron.vm.devices import pci
@@ -26,12 +26,14 @@ def cdrom_disk(iso: Image) -> Disk:
 
 def with_iso(drive: Disk, iso: Image) -> Disk:
     medium = {"pool": iso.pool, "file": image_file(iso), "size_bytes": iso.size_bytes}
-    return drive.model_copy(update=medium | {"format": "raw", "image": iso.id})
+    return drive.model_copy(update=medium | {"format": "raw", "image": iso.id, "ejected": False})
 
 
 def emptied(drive: Disk, vm_pool: str) -> Disk:
     """*drive* without its ISO, and so without a tie to the ISO's pool."""
-    return drive.model_copy(update={"pool": vm_pool, "file": "", "size_bytes": 0, "image": None})
+    return drive.model_copy(
+        update={"pool": vm_pool, "file": "", "size_bytes": 0, "image": None, "ejected": True}
+    )
 
 
 class Cdrom(Drive):
@@ -41,15 +43,20 @@ class Cdrom(Drive):
 
     def copied_to(self, vm_id: str, pool: str) -> Disk | None:
         # A copy boots, so it needs no empty drive. The ISO is shared with the original.
-        return self.disk if self.disk.file else None
+        return None if self.disk.ejected else self.disk
 
     def frontend(self) -> dict[str, Any]:
-        medium = {"drive": self.node_name} if self.disk.file else {}
+        medium = {} if self.disk.ejected else {"drive": self.node_name}
         bus = f"ide.{self.disk.slot}"
         return {"driver": "ide-cd", "id": self.device_id, "bus": bus, **medium, "bootindex": 2}
 
     def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
-        return super().blockdev(vm, pools) if self.disk.file else None
+        return None if self.disk.ejected else super().blockdev(vm, pools)
+
+    def migration_blocker(self, known_images: Container[str]) -> str:
+        if self.disk.ejected or self.disk.image in known_images:
+            return ""
+        return "this node has no image for the ISO in its drive"
 
     def required_images(self) -> Collection[str]:
         return [self.disk.image] if self.disk.image else []

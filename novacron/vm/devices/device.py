@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -86,6 +86,10 @@ class Device:
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
         return ()
+
+    def migration_blocker(self, known_images: Container[str]) -> str:
+        """Why another node could not be given this device; empty if it can."""
+        return ""
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         """Create or replace the files that follow from the spec alone, except in *skip_pools*."""

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import LaunchContext, Sandbox, with_failover_options
 from novacron.vm.devices.drive import VirtioDrive
 from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.volumes import first_file
+from novacron.vm.storage.volumes import new_name
 
 
 class VirtioDisk(VirtioDrive):
@@ -23,9 +25,7 @@ class VirtioDisk(VirtioDrive):
         return "the VM boots from it" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
 
     def copied_to(self, vm_id: str, pool: str) -> Disk:
-        return self.disk.model_copy(
-            update={"pool": pool, "file": first_file(vm_id, self.disk.name)}
-        )
+        return self.disk.model_copy(update={"pool": pool, "file": new_name(vm_id, self.disk.name)})
 
     def frontend(self) -> dict[str, Any]:
         # A full pool pauses the VM until there is space; other errors reach the guest.
@@ -42,4 +42,8 @@ class VirtioDisk(VirtioDrive):
 
     def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
         pool = context.pools.get(self.disk.pool)
-        return Sandbox(read_only=(pool.images,), read_write=(pool.place(self.disk.file).parent,))
+        files = driver_for(context.pools, pool.name).host_files(self.disk.file)
+        # Whole directories: a snapshot adds files while QEMU runs.
+        return Sandbox(
+            read_only=(pool.images,), read_write=tuple(Path(file).parent for file in files)
+        )

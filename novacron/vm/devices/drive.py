@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_form
 from novacron.vm.qemu.command_line import Option, as_json, as_key_values
 from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 SERIAL_CHARACTERS = 20
@@ -40,13 +41,9 @@ class Drive(Device):
 
     def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
         """The arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
-        path = pools.get(self.disk.pool).place(self.disk.file)
-        return {
-            "driver": self.disk.format,
-            "node-name": self.node_name,
-            "read-only": not self.writable,
-            "file": {"driver": "file", "filename": str(path), "discard": "unmap"},
-        }
+        volume = driver_for(pools, self.disk.pool).blockdev(self.disk.file, self.disk.format)
+        own = {"node-name": self.node_name, "read-only": not self.writable}
+        return {"driver": volume["driver"]} | own | volume
 
     def options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]

@@ -12,6 +12,7 @@ from novacron.vm.qemu.command_line import Option, as_json
 from novacron.vm.qemu.installation import firmware
 from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 CODE_NODE, VARIABLES_NODE = "firmware", "variables"
@@ -39,8 +40,7 @@ class Uefi(Device):
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         if vm.pool not in skip_pools:
             template = await trio.Path(firmware()[1]).read_bytes()
-            async with volumes.making(pools.get(vm.pool), _variables(vm).file, replace=True) as new:
-                await trio.Path(new).write_bytes(template)
+            await driver_for(pools, vm.pool).write_file(_variables(vm).file, template)
 
 
 def _variables(vm: Vm) -> StateFile:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.cdrom import Cdrom, with_iso
@@ -71,6 +71,11 @@ def with_image(vm: Vm, replaced_id: str, image: Image) -> Vm:
 
 def state_files(vm: Vm) -> list[StateFile]:
     return [file for device in devices_of(vm) for file in device.state_files(vm)]
+
+
+def migration_blockers(hardware: Hardware, known_images: Container[str]) -> list[str]:
+    reasons = (device.migration_blocker(known_images) for device in devices_of(hardware))
+    return [reason for reason in reasons if reason]
 
 
 def validate_devices(hardware: Hardware) -> None:

@@ -16,9 +16,10 @@ import trio
 from novacron.durable import fsync_directory
 from novacron.vm.devices.device import StateFile
 from novacron.vm.devices.registry import state_files
-from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
+from novacron.vm.errors import VmError, VmNotFoundError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 MAX_READS = 10
@@ -53,13 +54,14 @@ async def restore(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
 async def move_back(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
     """Like :func:`restore`, but by renaming the copies: it needs no space, and can be repeated."""
     pool = pools.get(vm.pool)
+    await pools.check(pool)
     for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
         await trio.to_thread.run_sync(_rename, pool.place(copy.file), pool.place(current.file))
 
 
 async def remove(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
     for file in copies.values():
-        await volumes.remove(pools.get(vm.pool), file)
+        await driver_for(pools, vm.pool).delete(file)
 
 
 async def read_all(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> dict[str, bytes]:
@@ -89,16 +91,7 @@ async def read(pools: Pools, file: StateFile) -> bytes:
 
 async def write(pools: Pools, file: StateFile, content: bytes) -> None:
     """Create or replace *file* atomically. Raises VmCapacityError, VmError."""
-    try:
-        async with volumes.making(pools.get(file.pool), file.file, replace=True) as path:
-            await trio.Path(path).write_bytes(content)
-    except OSError as exc:
-        full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
-        raise (VmCapacityError if full else VmError)(
-            f"cannot write {file.name} in the pool {file.pool}",
-            why=exc.strerror or str(exc),
-            remedy="free space in the pool" if full else "check the pool's file system",
-        ) from exc
+    await driver_for(pools, file.pool).write_file(file.file, content)
 
 
 def _read_stable(path: Path) -> bytes:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
 from novacron.record import Record
@@ -205,6 +206,10 @@ class PoolDriver(ABC):
     @abstractmethod
     def read_stored(self, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """A volume or image that nobody writes to, as it is stored: without its backing volumes."""
+
+    @abstractmethod
+    def as_qcow2(self, name: str) -> AbstractAsyncContextManager[Path]:
+        """A temporary, compressed file with the whole content of a disk volume that nobody writes to."""
 
     @abstractmethod
     async def stage(

@@ -73,7 +73,7 @@ async def test_copies_of_a_machine_from_an_image_share_the_image(host, tmp_path)
         await create(parts, "web", image="base", disk_bytes=None, start=False)
         await clone(parts, "copy")
         directory = parts.hypervisor.machine_directory(parts.inventory.machine("copy"))
-        assert (directory / "root.qcow2").stat().st_blocks * 512 < MIB
+        assert next(directory.glob("root*.qcow2")).stat().st_blocks * 512 < MIB
         assert parts.images.view("base")["used_by"] == ["copy", "web"]
         with pytest.raises(VmConflictError, match="there is a virtual machine copy already"):
             await clone(parts, "copy")

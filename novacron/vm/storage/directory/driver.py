@@ -136,6 +136,24 @@ class DirectoryDriver(PoolDriver):
                 origin.place(source.name), path, format="qcow2", what=what, progress=progress
             )
 
+    @contextlib.asynccontextmanager
+    async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
+        links = await merging.openable(self.pool, name)
+        names = [link.name for link in links]
+        base = chains.resolve(names[-1], links[-1].header.backing)
+        size = await files.used_bytes(self.pool, [*names, base] if base else names)
+        await self._pools.require(self.pool, size, "a compressed copy of a disk")
+        path = self.pool.new_place()
+        try:
+            source = self.pool.place(name)
+            await qemu_img.convert(
+                source, path, format="qcow2", compressed=True, what="copy a disk"
+            )
+            yield path
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.Path(path).unlink(missing_ok=True)
+
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
         what, path = "resize the disk", self.pool.place(name)
         size_bytes = rounded(size_bytes, what)
