@@ -10,7 +10,19 @@ from novacron.vm.cloud_init.seed import instance_id, seed_image
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import cdroms, writable_disks
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.hosts import MIB, bring, create, ended, layers, restore, take, until
+from novacron.vm.qemu import freeze
+from tests.orchestration.hosts import (
+    MIB,
+    boot_with_disk,
+    bring,
+    create,
+    ended,
+    layers,
+    restore,
+    shell,
+    take,
+    until,
+)
 from tests.orchestration.vms.test_archives import idle, parts_of
 
 ISO = (bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0")
@@ -105,3 +117,19 @@ async def test_an_iso_that_only_qemu_still_has_stays_in_use(host, tmp_path):
         await parts.inventory.update(vm.id, disks=tuple(writable_disks(vm)))
         with pytest.raises(VmConflictError):
             await parts.images.delete("setup")
+
+
+@pytest.mark.slow
+async def test_a_guest_that_a_killed_node_left_frozen_is_thawed(host):
+    async with host.running() as parts:
+        vm = await boot_with_disk(parts)
+        guest = parts.power.guests[vm.id]
+        task = await parts.machines.clone(CloneVm(vm="web", name="copy"), "test")
+        assert (await ended(parts, task))["frozen"]
+        assert await guest.agent.call("guest-fsfreeze-status") == "thawed"
+        # What a node leaves that is killed in the middle of that.
+        (guest.directory / freeze.MARKER).touch()
+        assert await guest.agent.call("guest-fsfreeze-freeze", 60) > 0
+    async with host.running() as parts:
+        await until(lambda: not (guest.directory / freeze.MARKER).exists(), "the thaw")
+        await shell(parts, "echo written >/mnt/file; sync")
