@@ -29,7 +29,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.spec import Nic, Publish, Vm
 from novacron.vm.versions import SPEC_VERSION
-from tests.orchestration.hosts import MIB, create, ended, failure, state
+from tests.orchestration.hosts import MIB, bring, create, ended, failure, state
 from tests.orchestration.twins import Switchboard
 
 
@@ -191,3 +191,22 @@ async def test_two_starts_at_once_do_not_get_the_same_memory(host):
         tasks = [await parts.machines.start(OfVm(vm=name), "t") for name in names]
         errors = [(await parts.tasks.ended(task.id)).error for task in tasks]
         assert [error["code"] for error in errors if error] == ["vm.capacity"]
+
+
+async def test_an_edit_ejects_at_once_and_says_what_waits_for_a_restart(host, tmp_path):
+    iso = tmp_path / "install.iso"
+    iso.write_bytes((bytes(32768) + b"\x01CD001\x01").ljust(MIB, b"\0"))
+    async with host.running() as parts:
+        await bring(parts, "install", iso, "iso")
+        vm = await create(parts, "web", iso="install")
+        guest = parts.power.guests[vm.id]
+
+        async def inserted():
+            return [one for one in await guest.execute("query-block") if "inserted" in one]
+
+        before = len(await inserted())
+        view = await parts.machines.edit(EditVm(vm="web", eject=True, protect=True))
+        assert len(await inserted()) == before - 1
+        assert [disk["kind"] for disk in view["disks"]] == ["disk"]
+        assert not view["restart_needed"]
+        assert (await parts.machines.edit(EditVm(vm="web", cpus=2)))["restart_needed"]
