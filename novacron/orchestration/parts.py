@@ -123,6 +123,7 @@ class Parts:
         self.imports = Imports(self.inventory, self.pools, self.power, self.admission, self.tasks)
         self.machines: Machines = Machines(
             self.inventory,
+            self.pools,
             self.hypervisor,
             self.power,
             self.admission,

@@ -6,6 +6,7 @@ import pytest
 
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.storage.images import image_file
 from novacron.vm.storage.volumes import Volume, directory_of, new_name
 from tests.vm.disk_files import CONTENT
 from tests.vm.storage.volume_owner import VM, Owner
@@ -46,7 +47,7 @@ async def a_clone_has_the_content_of_its_image(driver, image):
     assert owner.content(owner.disk)[MIB : 2 * MIB] == CONTENT
     if driver.capabilities.thin_clones:
         assert await driver.used_bytes([owner.disk]) < MIB
-        assert await driver.image_users(image) == [VM]
+        assert await driver.image_users(image_file(image)) == [VM]
 
 
 @case

@@ -4,6 +4,7 @@ until the fixture ends them."""
 from __future__ import annotations
 
 import contextlib
+import re
 import subprocess
 from pathlib import Path
 
@@ -154,14 +155,14 @@ async def shell(parts, text, name="web"):
 
 
 def layers(parts, name="web"):
-    """Names of the files of its disks, each of which must be sound."""
+    """The disk's name for each of its qcow2 files, which must all be sound."""
     machine = parts.inventory.machine(name)
     found = sorted(parts.hypervisor.machine_directory(machine).glob("*.qcow2"))
     for file in found:
         command = ["qemu-img", "check", "-U", "-f", "qcow2", file]
         checked = subprocess.run(command, capture_output=True, text=True)
         assert checked.returncode in (0, 3), checked.stdout + checked.stderr
-    return [file.name for file in found]
+    return [re.split("[_.]", file.name)[0] for file in found]
 
 
 async def take(parts, name, **more):

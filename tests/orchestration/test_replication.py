@@ -184,7 +184,7 @@ async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, m
             async with hosts[1].running() as b:
                 await two_disks(a)
                 await replica(b)
-                fold, died = volumes.fold, trio.Event()
+                fold, died = replica_files.commit, trio.Event()
 
                 async def fold_one(pool, file):
                     if "data." in file:
@@ -192,7 +192,7 @@ async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, m
                         raise OSError("the power is gone")
                     await fold(pool, file)
 
-                patch.setattr(volumes, "fold", fold_one)
+                patch.setattr(replica_files, "commit", fold_one)
                 wanted = await write_both(a, 1)
                 await next_round(a)
                 await died.wait()

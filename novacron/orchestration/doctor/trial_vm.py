@@ -12,7 +12,6 @@ import secrets
 import shutil
 import signal
 import uuid
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -29,7 +28,8 @@ from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.qemu.processes import Process, is_running
 from novacron.vm.qemu.qmp import Monitor
 from novacron.vm.spec import Disk, Nic, Vm
-from novacron.vm.storage import qemu_img, volumes
+from novacron.vm.storage import volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import LOCAL, Pools
 
 NAME: Final = "novacron-doctor"
@@ -69,7 +69,6 @@ class TrialVm:
         self._launcher = launcher
         self._pools = pools
         self._run_directory = hypervisor.directory(self.id)
-        self._disk_directory = pools.get(LOCAL).place(volumes.directory_of(self.id))
         self._turn = trio.Lock()
 
     async def check(self) -> Finding:
@@ -99,7 +98,10 @@ class TrialVm:
         """
         if await trio.Path(self._run_directory).exists():
             await self._end_qemu()
-        await trio.to_thread.run_sync(self._remove_files)
+        driver = driver_for(self._pools, LOCAL)
+        if await driver.has_vm(self.id):
+            await driver.delete_vm(self.id)
+        await trio.to_thread.run_sync(shutil.rmtree, self._run_directory, True)
 
     async def _end_qemu(self) -> str:
         """Kill it if it runs, and have the launcher forget it. Returns how it ended, if that is known."""
@@ -112,10 +114,6 @@ class TrialVm:
                 await self._launcher.kill(self.id, signal.SIGKILL)
             await trio.sleep(POLL_SECONDS)
         return ""
-
-    def _remove_files(self) -> None:
-        for directory in (self._disk_directory, self._run_directory):
-            shutil.rmtree(directory, ignore_errors=True)
 
     async def _run(self) -> Finding:
         facts = await self._hypervisor.facts()
@@ -144,7 +142,7 @@ class TrialVm:
         seconds = trio.current_time() - started_at
         # Without its monitor the node could neither pause nor stop nor migrate a VM.
         (await Monitor.open(self._run_directory / MONITOR, lambda name, data: None)).close()
-        if response not in await trio.Path(self._hypervisor.path(disk)).read_bytes():
+        if response not in await driver_for(self._pools, LOCAL).read_file(disk.file):
             return failed(
                 "vm.disk_not_written",
                 "a test guest ran, but what it wrote did not reach its disk",
@@ -156,13 +154,8 @@ class TrialVm:
         )
 
     async def _create_disk(self, challenge: bytes) -> Disk:
-        pool = self._pools.get(LOCAL)
-        await self._pools.check(pool)
-        file = volumes.first_file(self.id, "root")
-        async with volumes.making(pool, file) as path:
-            raw = path.with_suffix(".raw")
-            await trio.to_thread.run_sync(_write_raw_disk, raw, boot_sector(challenge))
-            await qemu_img.convert(raw, path, format="raw", what="cannot create a test disk")
+        file = volumes.new_name(self.id, "root")
+        await driver_for(self._pools, LOCAL).create(file, DISK_BYTES, boot_sector(challenge))
         return Disk(name="root", file=file, size_bytes=DISK_BYTES, slot=BOOT_DISK_SLOT)
 
     async def _console_shows(self, response: bytes, process: Process) -> bool:
@@ -174,9 +167,3 @@ class TrialVm:
                     return True
             await trio.sleep(POLL_SECONDS)
         return False
-
-
-def _write_raw_disk(path: Path, first_sector: bytes) -> None:
-    with path.open("wb") as file:
-        file.write(first_sector)
-        file.truncate(DISK_BYTES)

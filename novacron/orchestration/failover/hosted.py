@@ -371,7 +371,7 @@ class HostedMachines:
             if id and name in names and self._pools.status(self._pools.get(name)).id != id:
                 why = f"the pool {name} has another identity here than on the VM's node"
         if not why and (missing := await transfer.missing_volume(self._pools, vm, names)):
-            why = f"the pool {missing.pool} lacks {missing.file}"
+            why = f"the pool {missing.pool} lacks {missing.name}"
         if why:
             raise VmUnavailableError(
                 f"{vm.name} cannot run here",

@@ -11,6 +11,7 @@ from novacron.vm.devices.registry import required_images
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pool
 from novacron.vm.storage.transfer import SnapshotFile
 
@@ -127,13 +128,13 @@ class Adaptation:
         if disk.kind == "cdrom":
             if not disk.file:  # An empty drive.
                 return disk.model_copy(update={"pool": self.pool(disk.pool)})
-            changes = {"file": f"images/{image.file}", "pool": image.pool} if image else {}
+            changes = {"file": image_file(image), "pool": image.pool} if image else {}
             return disk.model_copy(update={**changes, "image": image.id if image else None})
         changes = {"pool": self.pool(disk.pool)}
         if disk.kind == "disk":
             machine = self._offer.machine
             if not machine.snapshots:
-                changes["file"] = volumes.first_file(machine.id, disk.name)
+                changes["file"] = volumes.new_name(machine.id, disk.name, self._offer.move)
             elif disk.id not in {one.id for one in machine.disks}:
                 # Only a snapshot knows it, which keeps its layers as they were.
                 return disk.model_copy(update={**changes, "image": image.id if image else None})

@@ -36,7 +36,7 @@ from novacron.orchestration.migration.messages import (
     TakeResponse,
     WithdrawResponse,
 )
-from novacron.orchestration.migration.mirrors import exports_of, image_node
+from novacron.orchestration.migration.mirrors import exports_of
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.preflight import Preflight
 from novacron.orchestration.migration.receipts import Receipts
@@ -57,6 +57,8 @@ from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from novacron.vm.storage import transfer
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
 
 log = logging.getLogger("novacron.vm")
@@ -344,11 +346,10 @@ class MigrationDestination:
         """Those of the other node's images that the waiting QEMU has open here, and what it calls them."""
         if not ids:
             return {}
-        files = await live_layers.open_files(guest)
         found: dict[str, str] = {}
         for id in ids:
             if image := adaptation.image(id):
-                node = image_node(self._pools, files, image)
+                node = await driver_for(self._pools, image.pool).node_name(guest, image_file(image))
                 found |= {id: node} if node else {}
         return found
 

@@ -21,7 +21,8 @@ from novacron.orchestration.vms.images import Images
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage import transfer, volumes
+from novacron.vm.storage import transfer
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.transfer import SnapshotFile, Staging
@@ -49,7 +50,7 @@ def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[Snap
 
 async def send_image(peers: Peers, node: str, move: str, pools: Pools, image: Image) -> None:
     async with _sending(peers, node, f"vm.image.{move}", image.id) as write:
-        await transfer.read(pools.get(image.pool), image_file(image), write)
+        await transfer.read(driver_for(pools, image.pool), image_file(image), write)
 
 
 async def send_snapshots(
@@ -71,7 +72,7 @@ async def send_snapshots(
 
     for file in files:
         async with _sending(peers, node, f"vm.file.{move}", _head(file)) as write:
-            await transfer.read(pools.get(file.pool), file.file, partial(count, write))
+            await transfer.read(driver_for(pools, file.pool), file.file, partial(count, write))
 
 
 async def send_bytes(peers: Peers, node: str, move: str, file: SnapshotFile, data: bytes) -> None:
@@ -137,7 +138,7 @@ class FileReceiver:
         self._caller = caller
         self._fit = fit
         self._files = {(file.pool, file.file): file for file in fit().files()}
-        self._staging = Staging(pools)
+        self._staging = Staging()
         self._services = {
             f"vm.image.{offer.move}": self._take_image,
             f"vm.file.{offer.move}": self._take_file,
@@ -194,9 +195,8 @@ class FileReceiver:
         if found is None:
             raise VmNotFoundError("this file is not expected here")
         adaptation = self._fit()
-        pool = self._pools.get(adaptation.pool(found.pool))
-        what = f"a snapshot of {self._offer.machine.name}"
-        await self._staging.receive(found, pool, adaptation.image(found.image), chunks, what)
+        driver = driver_for(self._pools, adaptation.pool(found.pool))
+        await self._staging.receive(found, driver, adaptation.image(found.image), chunks)
 
     async def place(self, vm: Vm, shared: Collection[str]) -> None:
         """Publish the snapshots, and create the disks' empty overlays on them, except in *shared* pools."""
@@ -207,5 +207,5 @@ class FileReceiver:
         for disk in vm.disks:
             below = self._offer.above.get(disk.id)
             if below and disk.pool not in shared:
-                pool = self._pools.get(disk.pool)
-                await volumes.new_layer(self._pools, pool, below, disk.file, disk.size_bytes)
+                driver = driver_for(self._pools, disk.pool)
+                await driver.create_overlay(disk.file, below, disk.size_bytes)

@@ -6,12 +6,10 @@ from collections.abc import Collection
 
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError
-from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live import live_layers
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Disk, Image, Vm
-from novacron.vm.storage.images import image_file
+from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 
@@ -30,17 +28,16 @@ def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
 
 
 async def mirrors_of(
-    hypervisor: Hypervisor,
+    pools: Pools,
     guest: Guest,
     vm: Vm,
     changes_only: Collection[str],
     shared: Collection[str],
 ) -> list[Mirror]:
     """For the source. Raises VmConflictError: QEMU does not write to the recorded overlay of a disk."""
-    files = await live_layers.open_files(guest)
     found = []
     for disk in _disks(vm, shared):
-        node = files.node(hypervisor.path(disk))
+        node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
         if node is None:
             raise VmConflictError(
                 f"cannot migrate {vm.name}",
@@ -49,8 +46,3 @@ async def mirrors_of(
             )
         found.append(Mirror(disk.name, node, disk.name in changes_only))
     return found + [Mirror(node, node, changes_only=False) for node in _state_nodes(vm, shared)]
-
-
-def image_node(pools: Pools, files: live_layers.OpenFiles, image: Image) -> str | None:
-    """QEMU's node for *image*; None: it is not open."""
-    return files.node(pools.get(image.pool).place(image_file(image)))

@@ -64,7 +64,8 @@ from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, new_id
-from novacron.vm.storage import transfer, volumes
+from novacron.vm.storage import transfer
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools, pools_of
 from novacron.vm.storage.transfer import SnapshotFile
 
@@ -217,8 +218,8 @@ class MigrationSource:
         used_bytes, stands_on = {}, {}
         for disk in vm.disks:
             if disk.kind == "disk":
-                pool, image = self._pools.get(disk.pool), known.get(disk.image or "")
-                used_bytes[disk.id] = await volumes.used_bytes(pool, [disk.file])
+                driver, image = driver_for(self._pools, disk.pool), known.get(disk.image or "")
+                used_bytes[disk.id] = await driver.used_bytes([disk.file])
                 if image is not None and await transfer.is_directly_on(self._pools, disk, image):
                     stands_on[disk.id] = image.id
         cpu = await cpu_of(guest, described.cpu_model) if guest is not None else None
@@ -371,7 +372,7 @@ class MigrationSource:
             guest = await self._power.open_disks(vm)
         await guest.reached(START_DEADLINE)
         move = move.model_copy(update={"shared": tuple(sorted(shared))})
-        mirrors = await mirrors_of(self._hypervisor, guest, vm, prepared.changes_only, shared)
+        mirrors = await mirrors_of(self._pools, guest, vm, prepared.changes_only, shared)
         terms = Terms(arguments.max_downtime, arguments.limit_bps)
         result: JsonObject = {"id": vm.id, "name": vm.name, "node": node.name}
         dial = partial(self._peers.open_stream, node.id, f"vm.disk.{move.id}")

@@ -15,7 +15,7 @@ from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.trash.store import TrashStore
-from novacron.vm.storage.layers import standing_on
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, Pool, Pools, PoolUnavailableError
 
@@ -143,7 +143,8 @@ class PoolService:
             foreign = {
                 one
                 for one in unowned
-                if one.file.startswith("images/") and await standing_on(pool, one.file)
+                if one.file.startswith("images/")
+                and await driver_for(self._pools, pool.name).image_users(one.file)
             }
         return [one for one in findings if one not in foreign]
 

@@ -4,7 +4,6 @@ a round counts from the one change of its record on, and not at all before."""
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import logging
 import re
 import secrets
@@ -39,6 +38,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableErr
 from novacron.vm.live.point_in_time import written
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import replica_files, transfer, volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
@@ -262,7 +262,7 @@ class ReplicaStore:
                 # A promotion that was cut off has moved some.
                 moved = not await self._has(round, disk)
                 file = disk.file if moved else replica_files.whole_file(machine.id, disk)
-                await volumes.chain(self._pools.get(disk.pool), file, "read a replica")
+                await driver_for(self._pools, disk.pool).prepare(file)
             yield machine, round
 
     @contextlib.asynccontextmanager
@@ -302,8 +302,7 @@ class ReplicaStore:
             else:
                 # A name of this round alone: it replaces no disk that an earlier stay has left here,
                 # and an interrupted promotion finds it again.
-                suffix = hashlib.sha256(f"{round.moment} {round.at}".encode()).hexdigest()[:12]
-                file = volumes.first_file(machine.id, f"{disk.name}.r{suffix}")
+                file = volumes.new_name(machine.id, disk.name, f"{round.moment} {round.at}")
                 here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))
         return machine.model_copy(

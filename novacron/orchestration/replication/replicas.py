@@ -15,8 +15,10 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.live.point_in_time import written
 from novacron.vm.spec import Vm
-from novacron.vm.storage import replica_files, volumes
+from novacron.vm.storage import replica_files
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import Volume
 
 
 class CloneReplicaTask(TaskArguments):
@@ -55,8 +57,8 @@ class Replicas:
         for round in sorted(self._replica_store.rounds(), key=lambda one: one.machine.name.lower()):
             machine, used = round.machine, 0
             for disk in written(machine):
-                pool = self._pools.get(disk.pool)
-                used += await volumes.used_bytes(pool, [replica_files.whole_file(machine.id, disk)])
+                driver = driver_for(self._pools, disk.pool)
+                used += await driver.used_bytes([replica_files.whole_file(machine.id, disk)])
             found.append(
                 {
                     "id": machine.id,
@@ -90,8 +92,8 @@ class Replicas:
             await self._replica_store.make_small_files(clone, round)
             for disk, copy in zip(written(original), written(clone), strict=True):
                 task.progress(f"copying {disk.name}")
-                pool, file = pools.get(disk.pool), replica_files.whole_file(original.id, disk)
-                await volumes.flatten(pools, pool, file, pool, copy.file)
+                source = Volume(disk.pool, replica_files.whole_file(original.id, disk))
+                await driver_for(pools, disk.pool).copy_from(copy.file, source)
         inventory.check_name(clone.name)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
         await task.commit(inventory.to_record(clone), result=result)

@@ -24,6 +24,7 @@ from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 
@@ -157,9 +158,8 @@ class ImageFetcher:
         self._peers.stop_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)
-        path = self._pools.get(image.pool).place(image_file(image))
-        async with await trio.open_file(path, "rb") as file:
-            while data := await file.read(MIB):
+        async with driver_for(self._pools, image.pool).read_stored(image_file(image)) as chunks:
+            async for data in chunks:
                 await stream.send_all(data)
         await stream.send_eof()
 

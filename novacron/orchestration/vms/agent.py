@@ -109,22 +109,20 @@ class Agent:
         disk = next((disk for disk in machine.disks if disk.name == name), None)
         if disk is None:
             return
-        path = self._hypervisor.path(disk)
         since, times = self._full.get(machine.id, (0.0, 0))
         if guest.full_since != since:
             times = min(times + 1, MOST_DOUBLINGS)
             self._full[machine.id] = guest.full_since, times
             log.warning(
-                "a machine is paused: no space left for its disk %s in %s",
+                "VM paused: no space left for its disk %s in the pool %s",
                 name,
-                path.parent,
+                disk.pool,
                 extra={"vm": machine.name},
             )
         try:
-            status = await trio.to_thread.run_sync(os.statvfs, path)
-        except OSError:
+            size, free = await self._pools.space(self._pools.get(disk.pool))
+        except VmError:
             return
-        free, size = status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize
         if free >= min(ROOM, size // 20) * 2 ** (times - 1):
             with contextlib.suppress(VmError):
                 await guest.resume()

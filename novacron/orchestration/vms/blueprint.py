@@ -18,6 +18,7 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Image, Nic, Vm, new_id
+from novacron.vm.storage.volumes import new_name
 
 
 def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
@@ -133,7 +134,7 @@ def _root(wanted: CreateVm, id: str, image: Image | None) -> Disk:
     return Disk(
         name="root",
         pool=wanted.pool,
-        file=f"machines/{id}/root.qcow2",
+        file=new_name(id, "root"),
         size_bytes=size,
         image=image.id if image else None,
         slot=BOOT_DISK_SLOT,

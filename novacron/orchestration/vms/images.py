@@ -18,9 +18,9 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Image, Stored, new_id
 from novacron.vm.storage import images
 from novacron.vm.storage.download import download, parse
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.formats import Kind
 from novacron.vm.storage.incoming import Received, receive
-from novacron.vm.storage.layers import standing_on
 from novacron.vm.storage.pools import Pools
 
 ATTEMPTS = 3
@@ -112,7 +112,7 @@ class Images:
         async with self._pools.changing(pool):
             _refuse_deletion(image, self._recorded_users(image) or await self._running_users(image))
             if pool.shared:
-                ids = await standing_on(pool, images.image_file(image))
+                ids = await driver_for(self._pools, pool.name).image_users(images.image_file(image))
                 _refuse_deletion(image, [f"the VM {id} of another node" for id in ids])
             # The record first: a file that stays takes space, a record without a file fails VMs.
             await self._inventory.drop_image(image.id)

@@ -208,8 +208,8 @@ class Layers:
             # If another node may run the VM, this record no longer says what is needed.
             check_here(vm)
             guest = await self.guest(id)
-            # An export reads the chain below its snapshot, whose deletion merges what is left.
-            delete_only = delete_only or any(snapshot.temporary for snapshot in vm.snapshots)
+            # An export reads its snapshot without holding the VM. Deleting that snapshot merges later.
+            delete_only = delete_only or _is_exported(vm)
             refusals = []
             try:
                 for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):
@@ -247,7 +247,9 @@ class Layers:
         if vm is None:
             self._retries.pop(id, None)
             return
-        if self._tasks.busy(id) or self._pools.absent({one.pool for one in volumes_of(vm)}):
+        if self._tasks.busy(id) or _is_exported(vm):
+            return
+        if self._pools.absent({one.pool for one in volumes_of(vm)}):
             return
         # Also for the case that the task is refused before it runs.
         self._retries[id] = retry._replace(due=trio.current_time() + LONGEST_RETRY_SECONDS)
@@ -295,6 +297,10 @@ class _Owner:
         yield
         if held:
             await live_layers.let_go(self.guest)
+
+
+def _is_exported(vm: Vm) -> bool:
+    return any(snapshot.temporary for snapshot in vm.snapshots)
 
 
 def _with_disk_volumes(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:

@@ -8,8 +8,6 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
-import trio
-
 from novacron.component import JsonObject
 from novacron.orchestration.requests import (
     CreateVm,
@@ -41,6 +39,8 @@ from novacron.vm.errors import (
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import hot_plug
 from novacron.vm.spec import Vm
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
 
 
 class _ChangedMeanwhileError(Exception):
@@ -53,6 +53,7 @@ class Machines:
     def __init__(
         self,
         inventory: Inventory,
+        pools: Pools,
         hypervisor: Hypervisor,
         power: Power,
         admission: Admission,
@@ -71,6 +72,7 @@ class Machines:
         self._node = {"node": node_name}
         self._fence = fence
         self._inventory = inventory
+        self._pools = pools
         self._hypervisor = hypervisor
         self._power = power
         self._admission = admission
@@ -122,7 +124,12 @@ class Machines:
         """One machine, with its disks, networks and snapshots."""
         machine = self._inventory.machine(reference)
         guest = self._power.guests.get(machine.id)
-        used = await trio.to_thread.run_sync(self._used, machine)
+        used = {
+            disk.id: await driver_for(self._pools, disk.pool).used_bytes(
+                [disk.file] if disk.file else []
+            )
+            for disk in machine.disks
+        }
         copied_at = (self._fence.replica(machine) or {}).get("copied_at")
         return {
             **summary(
@@ -142,15 +149,6 @@ class Machines:
             "exposed": self._fence.exposed(machine),
             "replica": self._fence.replica(machine),
         }
-
-    def _used(self, machine: Vm) -> dict[str, int]:
-        found = {}
-        for disk in machine.disks:
-            try:
-                found[disk.id] = self._hypervisor.path(disk).stat().st_blocks * 512
-            except OSError:
-                found[disk.id] = 0
-        return found
 
     # --- Making and unmaking ---------------------------------------------------------------------
 

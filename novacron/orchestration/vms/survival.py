@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage.layers import needed
 from novacron.vm.storage.pools import Pool
+from novacron.vm.storage.volumes import volumes_of
 
 
 def obstacle(machine: Vm, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
@@ -18,7 +18,7 @@ def obstacle(machine: Vm, images: Mapping[str, Image], pools: Iterable[Pool]) ->
     for disk in machine.disks:
         if disk.pool not in shared:
             return f"its disk {disk.name} lies in the pool {disk.pool}, which is not shared"
-    for pool in sorted({machine.pool} | {layer.pool for layer in needed(machine)}):
+    for pool in sorted({machine.pool} | {layer.pool for layer in volumes_of(machine)}):
         if pool not in shared:
             return f"it has files in the pool {pool}, which is not shared"
     for part, id in (("kernel", machine.kernel), ("initrd", machine.initrd)):
@@ -45,7 +45,7 @@ def unfenced(hypervisor: str) -> list[str]:
 
 def check_replicable(machine: Vm, pools: Iterable[Pool]) -> None:
     """Raises VmConflictError: it is to have a replica, and has files in a shared pool."""
-    used = {machine.pool} | {layer.pool for layer in needed(machine)}
+    used = {machine.pool} | {layer.pool for layer in volumes_of(machine)}
     for pool in pools:
         if machine.replicate_seconds and pool.shared and pool.name in used:
             raise VmConflictError(

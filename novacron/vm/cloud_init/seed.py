@@ -26,8 +26,9 @@ from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Vm
+from novacron.vm.storage.directory.files import creating
 from novacron.vm.storage.pools import Pool
-from novacron.vm.storage.volumes import directory_of, making
+from novacron.vm.storage.volumes import directory_of
 
 __all__ = ["check_user_data", "read_ssh_key", "seed_files", "seed_image", "write_seed"]
 
@@ -129,7 +130,7 @@ async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
     """
     file = f"{directory_of(machine.id)}/seed.iso"
     image = seed_image(machine)
-    async with making(pool, file, replace=True) as path:
+    async with creating(pool, file, replace=True) as path:
         await trio.to_thread.run_sync(path.write_bytes, image)
     return file, len(image)
 

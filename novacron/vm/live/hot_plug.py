@@ -15,6 +15,7 @@ from novacron.vm.live.live_layers import LOOK, SLOW, open_files
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage import block_nodes
 
 RELEASE = 30.0
 """Seconds that a guest has to let a disk go. Linux takes one, and a guest that starts cannot hear."""
@@ -96,8 +97,7 @@ async def _forget(guest: Guest, disk: Disk) -> None:
     node = drive_of(disk).node_name
     give_up = trio.current_time() + RELEASE
     while True:
-        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
-        if all(one["node-name"] != node for one in nodes):
+        if node not in await block_nodes.node_names(guest):
             return
         try:
             await guest.execute("blockdev-del", {"node-name": node}, within=SLOW)

@@ -19,12 +19,14 @@ from novacron.record import Record
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live import live_layers, mirroring
+from novacron.vm.live import mirroring
 from novacron.vm.live.live_layers import LOOK, SLOW
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import block_nodes, nbd, qemu_img, volumes
+from novacron.vm.storage.directory import files
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 PAST: Final = "past-"
@@ -65,9 +67,9 @@ async def of_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[View]]
     async with contextlib.AsyncExitStack() as stack:
         views = []
         for disk in written(machine):
-            pool = pools.get(disk.pool)
-            await volumes.chain(pool, disk.file, WHAT)
-            file = {"driver": "file", "filename": str(pool.place(disk.file))}
+            driver = driver_for(pools, disk.pool)
+            await driver.prepare(disk.file)
+            file = driver.blockdev(disk.file)["file"]
             name = "json:" + json.dumps({"force-share": True, "file": file})
             export = await stack.enter_async_context(nbd.opened(name, "--read-only", what=WHAT))
             views.append(View(export, disk.size_bytes, tracked=False))
@@ -96,10 +98,9 @@ async def of_running(
     disks = written(machine)
     nodes = await guest.execute("query-named-block-nodes", {"flat": True})
     tracking = await _forget_moments(guest, nodes, but=earlier)
-    files = await live_layers.open_files(guest)
     actions, tracked = [], set()
     for disk in disks:
-        node = files.node(hypervisor.path(disk))
+        node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
         if node is None:
             raise VmConflictError(
                 f"cannot {WHAT}",
@@ -173,7 +174,7 @@ async def _add_scratch(
 ) -> None:
     pool = pools.get(disk.pool)
     await pools.require(pool, volumes.THIN, f"what {guest.name} overwrites while it is read")
-    async with volumes.making(pool, _scratch(disk), replace=True) as new:
+    async with files.creating(pool, _scratch(disk), replace=True) as new:
         await qemu_img.create(new, disk.size_bytes, what=WHAT)
     path = str(pool.place(_scratch(disk)))
     await hypervisor.admit(path)

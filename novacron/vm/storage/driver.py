@@ -79,8 +79,11 @@ class PoolDriver(ABC):
     # --- Disks -----------------------------------------------------------------------------------
 
     @abstractmethod
-    async def create(self, name: str, size_bytes: int) -> int:
-        """Create an empty volume; returns its size, rounded up. Raises VmInvalidError: impossible size."""
+    async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
+        """Create a volume of zeroes after *first_bytes*; returns its size, rounded up.
+
+        Raises VmInvalidError: the size is impossible.
+        """
 
     @abstractmethod
     async def create_from_image(
@@ -165,8 +168,8 @@ class PoolDriver(ABC):
         """The VM's disk volumes, each with the one of them that backs it, or an empty name."""
 
     @abstractmethod
-    async def image_users(self, image: Image) -> list[str]:
-        """Ids of the VMs with a clone of *image* in this pool, also those of other nodes."""
+    async def image_users(self, name: str) -> list[str]:
+        """Ids of the VMs with a clone of the image *name* in this pool, also those of other nodes."""
 
     @abstractmethod
     async def create_vm(self, vm_id: str) -> None:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import os
 import re
-import struct
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
 from novacron.record import Record
+from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.directory import merging, qcow2
 from novacron.vm.storage.images import image_file
-from novacron.vm.storage.layers import Layer, backing_name, needed, next_step
 from novacron.vm.storage.pools import Pool
-from novacron.vm.storage.volumes import directory_of, variables_file
+from novacron.vm.storage.volumes import Volume, directory_of, variables_file, volumes_of
 
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _RESTORE = "copy the file back from a backup; or restore a snapshot that does not need it"
@@ -68,13 +68,13 @@ def _compare_image(image: Image, pool: Pool) -> Iterator[Finding]:
 
 
 def _compare_vm(vm: Vm, pool: Pool) -> Iterator[Finding]:
-    volumes = {layer for layer in needed(vm) if layer.pool == pool.name}
+    volumes = {volume for volume in volumes_of(vm) if volume.pool == pool.name}
     others = _other_files(vm, pool)
     if not volumes and not others:
         return
-    chains: dict[Layer, Layer | None] = {}
+    chains: dict[Volume, Volume | None] = {}
     damage = [
-        finding for layer in sorted(volumes) for finding in _follow_chain(vm, pool, layer, chains)
+        finding for volume in sorted(volumes) for finding in _follow_chain(vm, pool, volume, chains)
     ]
     damage += [
         Finding(pool.name, "missing", file, vm.id, f"a file of {vm.name} is missing", _RESTORE)
@@ -85,17 +85,18 @@ def _compare_vm(vm: Vm, pool: Pool) -> Iterator[Finding]:
         # What looks unused may be the rest of a broken chain.
         yield from dict.fromkeys(damage)
         return
-    used = others | {layer.file for layer in chains} | {variables_file(vm.id)}
+    used = others | {volume.name for volume in chains} | {variables_file(vm.id)}
     for name in _names(pool, directory_of(vm.id)):
         file = f"{directory_of(vm.id)}/{name}"
         # Replication and merges remove their own files; NFS renames open, deleted files to .nfsXXXX.
         if file not in used and not name.endswith((".scratch", ".merged")) and name[0] != ".":
             summary = f"no disk or snapshot of {vm.name} uses this file"
             yield Finding(pool.name, "orphan", file, vm.id, summary, _TRASH)
-    if step := next_step(chains, volumes, ()):
+    tree = {one.name: backing.name if backing else "" for one, backing in chains.items()}
+    if merges := merging.plan_merges(tree, {one.name for one in volumes}):
         summary = f"an overlay of a deleted snapshot of {vm.name} is not merged yet"
         remedy = "`novacron pool check --repair` merges it"
-        yield Finding(pool.name, "unmerged", step.layer.file, vm.id, summary, remedy)
+        yield Finding(pool.name, "unmerged", merges[0].lower, vm.id, summary, remedy)
 
 
 def _other_files(vm: Vm, pool: Pool) -> set[str]:
@@ -110,36 +111,32 @@ def _other_files(vm: Vm, pool: Pool) -> set[str]:
 
 
 def _follow_chain(
-    vm: Vm, pool: Pool, layer: Layer, chains: dict[Layer, Layer | None]
+    vm: Vm, pool: Pool, volume: Volume, chains: dict[Volume, Volume | None]
 ) -> Iterator[Finding]:
-    """Add *layer* and its backing files to *chains*, and report where the chain breaks."""
+    """Add *volume* and its backing files to *chains*, and report where the chain breaks."""
     directory, visited = directory_of(vm.id), set()
 
     def broken(summary: str) -> Finding:
-        return Finding(pool.name, "broken", layer.file, vm.id, summary, _RESTORE)
+        return Finding(pool.name, "broken", volume.name, vm.id, summary, _RESTORE)
 
     def missing(file: str) -> Finding:
         summary = f"a disk or backing file of {vm.name} is missing"
         return Finding(pool.name, "missing", file, vm.id, summary, _RESTORE)
 
-    while layer not in chains:
-        visited.add(layer)
-        chains[layer] = None
+    while volume not in chains:
+        visited.add(volume)
+        chains[volume] = None
         try:
-            with open(pool.place(layer.file), "rb") as file:
-                is_qcow2 = file.read(4) == b"QFI\xfb"
-            backing = backing_name(pool.place(layer.file))
+            backing = qcow2.read_header(pool.place(volume.name)).backing
         except FileNotFoundError:
-            yield missing(layer.file)
+            yield missing(volume.name)
             return
-        except (struct.error, OverflowError, ValueError, OSError):
-            is_qcow2 = False
-        if not is_qcow2:
+        except (VmInvalidError, OSError):
             yield broken(f"a disk file of {vm.name} has no readable qcow2 header")
             return
         if not backing:
             return
-        lower = os.path.normpath(os.path.join(os.path.dirname(layer.file), backing))
+        lower = os.path.normpath(os.path.join(os.path.dirname(volume.name), backing))
         if os.path.dirname(lower) == "images":
             if not pool.place(lower).exists():
                 yield missing(lower)
@@ -149,11 +146,11 @@ def _follow_chain(
                 f"the backing file {backing!r} belongs neither to {vm.name} nor to an image"
             )
             return
-        if Layer(pool.name, lower) in visited:
+        if Volume(pool.name, lower) in visited:
             yield broken(f"a backing chain of {vm.name} is a loop")
             return
-        chains[layer] = Layer(pool.name, lower)
-        layer = Layer(pool.name, lower)
+        chains[volume] = Volume(pool.name, lower)
+        volume = Volume(pool.name, lower)
 
 
 def _names(pool: Pool, directory: str) -> list[str]:

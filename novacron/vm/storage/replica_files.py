@@ -17,9 +17,9 @@ import trio
 
 from novacron.durable import make_directory
 from novacron.vm.spec import Disk
-from novacron.vm.storage import nbd, qemu_img, volumes
-from novacron.vm.storage.layers import backing_name
-from novacron.vm.storage.pools import Pool, Pools, publish
+from novacron.vm.storage import nbd, qemu_img
+from novacron.vm.storage.directory import chains, files, qcow2
+from novacron.vm.storage.pools import Pool, Pools, publish, sync
 
 REPLICAS: Final = "replicas"
 WHAT: Final = "write a replica"
@@ -41,11 +41,11 @@ async def _begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
     path = pool.place(file)
     await trio.to_thread.run_sync(make_directory, path.parent)
     with contextlib.suppress(FileNotFoundError):
-        if anew and not await trio.to_thread.run_sync(backing_name, path):
+        if anew and not await _has_backing(path):
             # A first copy that was cut off goes on with what has come.
             return path
     below = "" if anew else os.path.basename(whole_file(id, disk))
-    async with volumes.making(pool, file, replace=True) as new:
+    async with files.creating(pool, file, replace=True) as new:
         await qemu_img.create(new, disk.size_bytes, backing=below, format="qcow2", what=WHAT)
     return path
 
@@ -58,12 +58,23 @@ async def fold(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
         path = pool.place(file)
         if not await trio.Path(path).exists():
             continue
-        if await trio.to_thread.run_sync(backing_name, path):
-            await volumes.fold(pool, file)
+        if await _has_backing(path):
+            await commit(pool, file)
         else:
             await trio.Path(path).rename(pool.place(whole_file(id, disk)))
-        await volumes.remove(pool, file)
+        await files.remove(pool, file)
     await remove(pools, id, but=disks)
+
+
+async def commit(pool: Pool, file: str) -> None:
+    """Write an overlay into its backing file. Interrupted, the overlay still has the same content."""
+    links = await trio.to_thread.run_sync(chains.read_chain, pool, file)
+    await qemu_img.commit(pool.place(file), what=WHAT)
+    await trio.to_thread.run_sync(sync, pool.place(links[1].name))
+
+
+async def _has_backing(path: Path) -> bool:
+    return bool((await trio.to_thread.run_sync(qcow2.read_header, path)).backing)
 
 
 async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:

@@ -7,20 +7,19 @@ import errno
 import os
 import shutil
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from functools import partial
 from pathlib import Path
 
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.units import MIB
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Disk, Image, Stored, Vm
 from novacron.vm.storage import image_index, volumes
+from novacron.vm.storage.driver import PoolDriver, StagedVolume
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file, index_file
-from novacron.vm.storage.incoming import receive
-from novacron.vm.storage.layers import Layer, backing_name, needed, read_layers
-from novacron.vm.storage.pools import MODE, Pool, Pools, publish, sync
+from novacron.vm.storage.pools import MODE, Pool, Pools, sync
+from novacron.vm.storage.volumes import Volume, volumes_of
 
 
 class SnapshotFile(Stored):
@@ -38,7 +37,7 @@ class SnapshotFile(Stored):
 
 def owned_pools(vm: Vm) -> set[str]:
     """The pools in which *vm* has files of its own, as opposed to images."""
-    return {layer.pool for layer in needed(vm)} | {vm.pool}
+    return {volume.pool for volume in volumes_of(vm)} | {vm.pool}
 
 
 # --- The source ------------------------------------------------------------------------------------
@@ -51,45 +50,41 @@ async def snapshot_files(
     disk's id."""
     if not vm.snapshots:
         return [], {}
-    active = {Layer(disk.pool, disk.file): disk.id for disk in vm.disks if disk.kind == "disk"}
-    backing: dict[Layer, Layer | None] = {}
+    active = {Volume(disk.pool, disk.file): disk.id for disk in vm.disks if disk.kind == "disk"}
+    backing: dict[Volume, Volume] = {}
     for pool in owned_pools(vm):
-        backing |= await read_layers(pools.get(pool), vm.id)
+        tree = await driver_for(pools, pool).list_volumes(vm.id)
+        backing |= {Volume(pool, name): Volume(pool, low) for name, low in tree.items() if low}
     image_ids = {image_file(image): image.id for image in images}
 
-    def describe(layer: Layer, *, overlay: bool) -> SnapshotFile:
-        path, lower = pools.get(layer.pool).place(layer.file), backing.get(layer)
-        base = backing_name(path).removeprefix("../../") if overlay and not lower else ""
+    async def describe(volume: Volume) -> SnapshotFile:
+        info = await driver_for(pools, volume.pool).info(volume.name)
         return SnapshotFile(
-            pool=layer.pool,
-            file=layer.file,
-            size_bytes=path.stat().st_size,
-            below=lower.file if lower else "",
-            image=image_ids.get(base, ""),
+            pool=volume.pool,
+            file=volume.name,
+            size_bytes=info.stored_bytes,
+            below=info.backing if volume in backing else "",
+            image=image_ids.get(info.backing, ""),
         )
 
-    def collect() -> list[SnapshotFile]:
-        found: dict[Layer, SnapshotFile] = {}
-        # A disk's backing file may be an overlay that no snapshot names, and that is not merged yet.
-        tops = (needed(vm) - active.keys()) | {low for one in active if (low := backing.get(one))}
-        for top in sorted(tops):
-            chain: list[Layer] = []
-            layer: Layer | None = top
-            while layer is not None and layer not in found and layer not in chain:
-                chain.append(layer)
-                layer = backing.get(layer)
-            found |= {one: describe(one, overlay=True) for one in reversed(chain)}
-        plain = sorted({file for one in vm.snapshots for file in one.saved_files()})
-        return [*found.values(), *(describe(Layer(vm.pool, one), overlay=False) for one in plain)]
-
-    above = {id: lower.file for layer, id in active.items() if (lower := backing.get(layer))}
-    return await trio.to_thread.run_sync(collect), above
+    found: dict[Volume, None] = {}
+    # A disk's backing file may be an overlay that no snapshot names, and that is not merged yet.
+    tops = (volumes_of(vm) - active.keys()) | {backing[one] for one in active if one in backing}
+    for top in sorted(tops):
+        chain: list[Volume] = []
+        volume: Volume | None = top
+        while volume is not None and volume not in found and volume not in chain:
+            chain.append(volume)
+            volume = backing.get(volume)
+        found |= dict.fromkeys(reversed(chain))
+    plain = sorted({Volume(vm.pool, file) for one in vm.snapshots for file in one.saved_files()})
+    above = {id: backing[volume].name for volume, id in active.items() if volume in backing}
+    return [await describe(one) for one in (*found, *plain)], above
 
 
 async def is_directly_on(pools: Pools, disk: Disk, image: Image) -> bool:
     """Whether *image* is the backing file of *disk*, without an overlay in between."""
-    name = await trio.to_thread.run_sync(backing_name, pools.get(disk.pool).place(disk.file))
-    return Path(name).name == image.file
+    return (await driver_for(pools, disk.pool).info(disk.file)).backing == image_file(image)
 
 
 async def page_index(pools: Pools, image: Image) -> Path | None:
@@ -99,9 +94,9 @@ async def page_index(pools: Pools, image: Image) -> Path | None:
     return pool.place(index_file(image.id)) if exists else None
 
 
-async def read(pool: Pool, file: str, consume: Callable[[bytes], Awaitable[None]]) -> None:
-    async with await trio.open_file(pool.place(file), "rb") as opened:
-        while data := await opened.read(MIB):
+async def read(driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitable[None]]) -> None:
+    async with driver.read_stored(name) as chunks:
+        async for data in chunks:
             await consume(data)
 
 
@@ -120,12 +115,12 @@ async def has_files(pools: Pools, pool: Pool, vm_id: str) -> bool:
     return await pools.in_thread(pool, lambda _: directory.is_dir() and any(directory.iterdir()))
 
 
-async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Layer | None:
+async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Volume | None:
     """A disk or snapshot of *vm* that should be in one of these pools, and is not."""
 
-    def first_missing(pool: Pool) -> Layer | None:
-        here = sorted(layer for layer in needed(vm) if layer.pool == pool.name)
-        return next((layer for layer in here if not pool.place(layer.file).exists()), None)
+    def first_missing(pool: Pool) -> Volume | None:
+        here = sorted(volume for volume in volumes_of(vm) if volume.pool == pool.name)
+        return next((volume for volume in here if not pool.place(volume.name).exists()), None)
 
     for name in sorted(names):
         if missing := await pools.in_thread(pools.get(name), first_missing):
@@ -193,8 +188,7 @@ async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -
 
 async def release_claim(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
     """The VM has arrived: its directory is no longer the migration's."""
-    async with pools.changing(pool):
-        await volumes.remove(pool, _claim_file(vm_id, migration))
+    await driver_for(pools, pool.name).delete(_claim_file(vm_id, migration))
 
 
 async def make_durable(pools: Pools, pool: Pool, vm_id: str) -> None:
@@ -211,11 +205,10 @@ async def make_durable(pools: Pools, pool: Pool, vm_id: str) -> None:
 
 
 class Staging:
-    """Received snapshot files. They wait in ``incoming/`` until :meth:`publish` or :meth:`discard`."""
+    """Received snapshot files, until :meth:`publish` or :meth:`discard`."""
 
-    def __init__(self, pools: Pools) -> None:
-        self._pools = pools
-        self._files: dict[SnapshotFile, tuple[Pool, Path]] = {}
+    def __init__(self) -> None:
+        self._files: dict[SnapshotFile, StagedVolume] = {}
 
     def __contains__(self, file: SnapshotFile) -> bool:
         return file in self._files
@@ -223,30 +216,19 @@ class Staging:
     async def receive(
         self,
         file: SnapshotFile,
-        pool: Pool,
+        driver: PoolDriver,
         image: Image | None,
         chunks: AsyncIterable[bytes],
-        what: str,
     ) -> None:
         """*image*: this node's copy of the file's backing image."""
-        received = await receive(self._pools, pool, chunks, what, size=file.size_bytes)
-        path = pool.new_place() / os.path.basename(file.file)
-
-        def move() -> None:
-            path.parent.mkdir(0o700)
-            received.path.rename(path)
-
-        self._files[file] = pool, path
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(move)
-        if path.suffix == ".qcow2":
-            await volumes.restack(self._pools, pool, path, file.below, image)
+        self._files[file] = await driver.stage(
+            file.file, chunks, file.size_bytes, backing=file.below, image=image
+        )
 
     async def publish(self) -> None:
-        for file, (pool, path) in self._files.items():
-            written = path.suffix == ".qcow2"
-            await trio.to_thread.run_sync(partial(publish, pool, path, file.file, written=written))
+        for staged in self._files.values():
+            await staged.publish()
 
     async def discard(self) -> None:
-        for _, path in self._files.values():
-            await trio.to_thread.run_sync(partial(shutil.rmtree, path.parent, ignore_errors=True))
+        for staged in self._files.values():
+            await staged.discard()

@@ -10,6 +10,7 @@ Machines whose disks are touched here are stopped; QEMU does the same for those 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import re
 import secrets
@@ -51,10 +52,11 @@ class Volume(Record):
     name: str
 
 
-def new_name(vm_id: str, disk_name: str) -> str:
+def new_name(vm_id: str, disk_name: str, occasion: str = "") -> str:
     """A name for a new volume of the VM. It is never reused, so whatever remembers it, such as an undo step,
-    cannot mean another volume later."""
-    return f"{directory_of(vm_id)}/{disk_name}_{secrets.token_hex(6)}.qcow2"
+    cannot mean another volume later. The same *occasion*, such as a migration's id, gives the same name."""
+    suffix = hashlib.sha256(occasion.encode()).hexdigest() if occasion else secrets.token_hex(6)
+    return f"{directory_of(vm_id)}/{disk_name}_{suffix[:12]}.qcow2"
 
 
 def volumes_of(vm: Vm) -> set[Volume]:

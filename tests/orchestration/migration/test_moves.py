@@ -71,7 +71,7 @@ async def test_a_guest_that_writes_all_the_time_loses_nothing(hosts):
             said = await shell(here, "cat /tmp/file /mnt/file; memory check")
             assert said.split()[:3] == [str(number), str(number), "good"]
             assert nothing_is_left(there)
-        assert layers(here) == ["root.qcow2"]
+        assert layers(here) == ["root"]
 
 
 @pytest.mark.slow

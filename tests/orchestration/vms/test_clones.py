@@ -45,7 +45,7 @@ async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
         result = await clone(parts, "copy", start=True)
         assert result["vm"]["name"] == "copy"
         await clone(parts, "older", snapshot="first")
-        assert layers(parts) == ["root.1.qcow2", "root.qcow2"]
+        assert layers(parts) == ["root", "root"]
         assert state(parts, "older")["state"] == "stopped"
         copy = parts.inventory.machine("copy")
         assert copy.id != machine.id

@@ -102,7 +102,7 @@ async def test_a_stopped_machine_has_them_at_its_next_start(host):
         await resize(parts, "data", 40 * MIB)
         await add(parts, "more")
         await remove(parts, "more")
-        await until(lambda: layers(parts) == ["data.qcow2", "root.qcow2"])
+        await until(lambda: layers(parts) == ["data", "root"])
         await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
         assert state(parts, "web")["state"] == "running"
 

@@ -20,7 +20,6 @@ from novacron.orchestration.requests import (
 from novacron.orchestration.vms.layers import Layers
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import memory_file, saved_memory
-from novacron.vm.storage import volumes
 from tests.orchestration.hosts import (
     MIB,
     answering,
@@ -74,7 +73,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         await write(parts, "two")
         await take(parts, "second")
         await write(parts, "three")
-        assert layers(parts) == ["root.1.qcow2", "root.2.qcow2", "root.qcow2"]
+        assert layers(parts) == ["root", "root", "root"]
 
         for name, text in (("first", "one"), ("second", "two"), ("first", "one")):
             await restore(parts, name)
@@ -180,7 +179,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
             wanted = TakeSnapshot(vm="web", name="first")
             await failure(parts, await parts.machines.snapshot(wanted, "test"))
         assert snapshots(parts) == []
-        assert layers(parts) == ["root.qcow2"]
+        assert layers(parts) == ["root"]
         assert await read(parts) == ["one", "one"]
 
         # One whose QEMU dies is started again with all that it wrote.
@@ -222,11 +221,10 @@ async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_nod
         await create(parts, "web", start=False)
         await take(parts, "first")
         with monkeypatch.context() as patched:
-            patched.setattr(volumes, "new_layer", full)
+            patched.setattr(Layers, "make", full)
             patched.setattr(Layers, "tidy", full)
             wanted = RestoreSnapshot(vm="web", snapshot="first")
             await failure(parts, await parts.machines.restore(wanted, "test"))
-        # Its layer gets the name that the restore had chosen.
         await take(parts, "second")
         await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
         before = state(parts, "web")["pid"], parts.inventory.machine("web").disks, layers(parts)

@@ -9,6 +9,7 @@ import secrets
 import shutil
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Collection, Iterable
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -51,11 +52,18 @@ class DirectoryDriver(PoolDriver):
 
     # --- Disks -----------------------------------------------------------------------------------
 
-    async def create(self, name: str, size_bytes: int) -> int:
+    async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
         what = "create an empty disk"
         size_bytes = rounded(size_bytes, what)
         async with self._creating(name, THIN, "an empty disk") as path:
-            await qemu_img.create(path, size_bytes, what=what)
+            if first_bytes:
+                raw = path.with_suffix(".raw")
+                async with await trio.open_file(raw, "wb") as file:
+                    await file.write(first_bytes)
+                    await file.truncate(size_bytes)
+                await qemu_img.convert(raw, path, format="raw", what=what)
+            else:
+                await qemu_img.create(path, size_bytes, what=what)
         return size_bytes
 
     async def create_from_image(
@@ -225,12 +233,14 @@ class DirectoryDriver(PoolDriver):
     async def list_volumes(self, vm_id: str) -> dict[str, str]:
         return await trio.to_thread.run_sync(chains.read_tree, self.pool, directory_of(vm_id))
 
-    async def image_users(self, image: Image) -> list[str]:
+    async def image_users(self, name: str) -> list[str]:
         def search() -> list[str]:
             found = set()
-            for path in self.pool.machines.glob("*/*.qcow2"):
+            for path in chain(
+                self.pool.machines.glob("*/*.qcow2"), self.pool.path.glob("trash/*/*.qcow2")
+            ):
                 with contextlib.suppress(FileNotFoundError, VmInvalidError):
-                    if qcow2.read_header(path).backing == f"../../{image_file(image)}":
+                    if qcow2.read_header(path).backing == f"../../{name}":
                         found.add(path.parent.name)
             return sorted(found)
 
@@ -345,6 +355,8 @@ class DirectoryDriver(PoolDriver):
                 if is_disk:
                     await self._rebase_received(path, name, backing, image)
         except BaseException:
+            with trio.CancelScope(shield=True), contextlib.suppress(OSError):
+                await trio.Path(came.path).unlink()
             await files.remove_tree(place)
             raise
 

@@ -1,0 +1,65 @@
+"""Everything still works with as many snapshots as a node accepts."""
+
+import pytest
+import trio
+
+from novacron.orchestration.requests import CloneVm, DeleteSnapshot, MigrateVm, TakeSnapshot
+from novacron.orchestration.vms import layers
+from novacron.vm.errors import VmConflictError
+from tests.orchestration.hosts import MIB, create, ended, restore, take, until
+from tests.sampling import soak_only
+from tests.vm.disk_files import content, write
+
+BLOCK = 65536
+
+
+def first_bytes(parts, name, count):
+    disk = content(parts.hypervisor.path(parts.inventory.machine(name).disks[0]), 0, count * BLOCK)
+    return list(disk[::BLOCK])
+
+
+async def write_block(parts, number):
+    vm = parts.inventory.machine("web")
+    if (guest := parts.power.guests.get(vm.id)) is None:
+        write(parts.hypervisor.path(vm.disks[0]), number * BLOCK, BLOCK, number + 1)
+        return
+    for command in (f"write -P {number + 1} {number * BLOCK} {BLOCK}", "flush"):
+        line = f'qemu-io -d device-root/virtio-backend "{command}"'
+        assert await guest.execute("human-monitor-command", {"command-line": line}) == ""
+
+
+@soak_only
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("running", [True, False], ids=["running", "stopped"])
+async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
+    count = layers.MAX_SNAPSHOTS
+    began = trio.current_time()
+
+    def done(what):
+        print(f"{trio.current_time() - began:6.1f} s  {what}")
+
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", disk_bytes=32 * MIB, start=running)
+        for number in range(count):
+            await write_block(a, number)
+            await take(a, f"day-{number}", memory=False)
+        done("snapshots")
+        written = list(range(1, count + 1))
+        with pytest.raises(VmConflictError):
+            await a.machines.snapshot(TakeSnapshot(vm="web", name="more"), "test")
+        await ended(a, await a.machines.clone(CloneVm(vm="web", name="copy"), "test"))
+        assert first_bytes(a, "copy", count) == written
+        done("clone")
+        assert sum([len(chunk) async for chunk in a.machines.send("web", "test")])
+        await until(lambda: not a.tasks.list("active"), "the end of all tasks")
+        done("export")
+        for name in ("day-0", f"day-{count // 2}", f"day-{count - 1}"):
+            deletion = DeleteSnapshot(vm="web", snapshot=name)
+            await ended(a, await a.machines.delete_snapshot(deletion, "test"))
+        done("three deletions")
+        await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
+        assert first_bytes(b, "web", count) == written
+        done("migration")
+        await restore(b, f"day-{count - 10}")
+        assert first_bytes(b, "web", count) == written[:-9] + [0] * 9
+        done("restore")
