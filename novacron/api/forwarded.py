@@ -18,7 +18,7 @@ from novacron.api.websocket.remote import RemoteStream, told_of
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
 from novacron.http.websocket import cause_of
-from novacron.orchestration.hosts.forwarder import CALL, STREAM
+from novacron.orchestration.hosts.calls import CALL, STREAM, ForwardedRequest, ForwardedResponse
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 
@@ -57,19 +57,20 @@ class ForwardedCalls:
         self._audit = audit
         self._peers = peers
         self._unopened: list[str] = []
-        peers.answer(CALL, self._call)
-        peers.answer(STREAM, self._open)
+        CALL.serve(peers, self._call)
+        STREAM.serve(peers, self._open)
 
-    async def _call(self, node: str, body: JsonObject) -> JsonObject:
+    async def _call(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         async def answer() -> JsonObject:
             operation, caller, request = _read(self._operations, node, body)
             work = partial(operation.handler, caller, request)
             target = _target(operation, request)
-            return {"answer": await self._audited(operation.action, caller, target, work)}
+            result: JsonObject = await self._audited(operation.action, caller, target, work)
+            return result
 
         return await _or_problem(answer)
 
-    async def _open(self, node: str, body: JsonObject) -> JsonObject:
+    async def _open(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         """The name of a service, to be opened once. A caller who may not is refused now."""
 
         async def answer() -> JsonObject:
@@ -80,7 +81,7 @@ class ForwardedCalls:
             self._unopened.append(service)
             while len(self._unopened) > UNOPENED:
                 self._peers.stop_streams(self._unopened.pop(0))
-            return {"answer": {"service": service}}
+            return {"service": service}
 
         return await _or_problem(answer)
 
@@ -156,7 +157,7 @@ def _target(row: Operation | StreamRow, request: BaseModel) -> str:
     return PREFIX + row.path.format(**request.model_dump())
 
 
-def _read(rows: dict[str, Any], node: str, body: JsonObject) -> tuple[Any, Caller, Any]:
+def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any, Caller, Any]:
     """The row, who asks, and the record of the request.
 
     Raises StreamInvalidError: it means nothing here.
@@ -164,15 +165,14 @@ def _read(rows: dict[str, Any], node: str, body: JsonObject) -> tuple[Any, Calle
     from pydantic import ValidationError
 
     try:
-        row = rows[body["name"]]
-        request = row.request_record().model_validate(body["request"])
-        said = body["caller"]
-        role = Role(said["role"])
+        row = rows[body.name]
+        request = row.request_record().model_validate(body.request)
+        role = body.caller.role
         principal = Principal(
-            str(said["kind"])[:_LONGEST],
-            str(said["name"])[:_LONGEST],
+            body.caller.kind[:_LONGEST],
+            body.caller.name[:_LONGEST],
             HIGHEST if role.allows(HIGHEST) else role,
-            tuple(str(one) for one in said["resources"]),
+            body.caller.resources,
         )
     except (KeyError, TypeError, ValueError, ValidationError) as exc:
         # Without the values: they may be secrets.
@@ -184,11 +184,11 @@ def _read(rows: dict[str, Any], node: str, body: JsonObject) -> tuple[Any, Calle
     return row, Caller(principal, via=node), request
 
 
-async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> JsonObject:
+async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
     try:
-        return await answer()
+        return ForwardedResponse(answer=await answer())
     except Exception as exc:
-        return {"problem": _problem(exc)}
+        return ForwardedResponse(problem=_problem(exc))
 
 
 def _problem(error: Exception) -> JsonObject:

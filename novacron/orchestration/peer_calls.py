@@ -29,7 +29,15 @@ Message = TypeVar("Message", bound=BaseModel)
 
 
 class PeerCall(Generic[Request, Response]):
-    def __init__(self, method: str, request: type[Request], response: type[Response]) -> None:
+    def __init__(
+        self,
+        method: str,
+        request: type[Request],
+        response: type[Response],
+        *,
+        omit_none: bool = False,
+    ) -> None:
+        self._omit_none = omit_none
         self.method = method
         self._request = request
         self._response = response
@@ -44,14 +52,14 @@ class PeerCall(Generic[Request, Response]):
           UnknownRequestError: the node's release lacks this method.
           VmError: the node refused, or its response is invalid.
         """
-        body = await peers.ask(node, self.method, _encode(request), within=timeout_seconds)
+        body = await peers.ask(node, self.method, self._encode(request), within=timeout_seconds)
         return self._decode(self._response, body, "response")
 
     def serve(self, peers: Peers, handler: Callable[[str, Request], Awaitable[Response]]) -> None:
         """*handler* gets the id of the calling node and its request."""
 
         async def serve_body(node: str, body: JsonObject) -> JsonObject:
-            return _encode(await handler(node, self._decode(self._request, body, "request")))
+            return self._encode(await handler(node, self._decode(self._request, body, "request")))
 
         peers.answer(self.method, serve_body)
 
@@ -67,6 +75,5 @@ class PeerCall(Generic[Request, Response]):
                 remedy="run the same release on both nodes; `novacron doctor` compares them",
             ) from exc
 
-
-def _encode(message: BaseModel) -> JsonObject:
-    return message.model_dump(mode="json", by_alias=True)
+    def _encode(self, message: BaseModel) -> JsonObject:
+        return message.model_dump(mode="json", by_alias=True, exclude_none=self._omit_none)

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.orchestration.failover.hosted import HostedMachines
 from novacron.orchestration.failover.service import FailoverService
+from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
@@ -67,7 +67,7 @@ class Swarm:
             settings.labels,
             mode,
         )
-        self.neighbours = Neighbours(own, peers, self._tell)
+        self.neighbours = Neighbours(own, peers, self._report)
         self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks)
         fetcher = ImageFetcher(
             parts.inventory, parts.pools, parts.images, parts.tasks, self.neighbours, peers
@@ -175,13 +175,13 @@ class Swarm:
         # Here: a node that is alone needs none of it.
         from novacron.orchestration.hosts.reports import Reports
 
-        await Reports(store, self.neighbours, self._events, self._tell).run()
+        await Reports(store, self.neighbours, self._events, self._report).run()
 
     async def follow_renames(self) -> None:
         """Keep the references of this node's VMs to those of other nodes up to date."""
         await self._company()
         await follow_renames(self._inventory, self.neighbours)
 
-    async def _tell(self, asked: JsonObject) -> JsonObject:
+    async def _report(self, query: HostQuery) -> HostReport:
         await self._opened()
-        return await self.host.tell(asked)
+        return await self.host.report(query)

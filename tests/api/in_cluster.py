@@ -9,6 +9,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from novacron.ml.engine import Engine
+from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.status import HostStatus
@@ -150,8 +151,6 @@ class InCluster:
         self.learner = LearningStandIn()
         self.failover = FailoverStandIn()
 
-    async def tell(self, asked: dict[str, Any]) -> dict[str, Any]:
-        vms = [
-            vm for vm in self.machines.list() if "find" not in asked or is_meant(asked["find"], vm)
-        ]
-        return {"host": (await self.host.status()).to_wire(), "vms": vms}
+    async def tell(self, asked: HostQuery) -> HostReport:
+        vms = [vm for vm in self.machines.list() if asked.find is None or is_meant(asked.find, vm)]
+        return HostReport(host=(await self.host.status()).to_wire(), vms=vms)

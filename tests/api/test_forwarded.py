@@ -15,7 +15,7 @@ import trio.testing
 from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
-from novacron.orchestration.hosts.forwarder import CALL
+from novacron.orchestration.hosts.calls import CALL
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node, running
@@ -128,7 +128,7 @@ async def call(pair: Pair, role: str, **changes: Any) -> dict[str, Any]:
     """What node b says to a call that a node sends of its own making."""
     caller = {"kind": "token", "name": "eve", "role": role, "resources": ["*"]}
     body = {"name": "vm.start", "request": {"vm": "web"}, "caller": caller} | changes
-    said: dict[str, Any] = await pair.here.peers.ask("b", CALL, body)
+    said: dict[str, Any] = await pair.here.peers.ask("b", CALL.method, body)
     return said
 
 
@@ -155,7 +155,7 @@ async def test_a_nodes_word_makes_nobody_an_administrator_and_reaches_machines_a
 
 async def test_a_node_that_breaks_off_is_named(pair: Pair) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
-        pair.board.cut = (CALL, "answer")
+        pair.board.cut = (CALL.method, "answer")
         lost = await client.post("/api/v1/vms/web/start")
     assert lost.status_code == 503
     assert "b did not answer" in lost.json()["detail"]

@@ -9,6 +9,7 @@ import trio
 from novacron.cluster.state.gossip.store import GossipStore
 from novacron.orchestration.events import Events
 from novacron.orchestration.hosts import neighbours
+from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.reports import Reports
 from novacron.orchestration.hosts.status import HostStatus, processor, read_host
@@ -28,14 +29,14 @@ class Host:
         self.neighbours = Neighbours(Node(name, name), board.node(name), self.tell)
 
     async def tell(self, asked):
-        self.asked.append(asked)
+        self.asked.append(asked.model_dump(exclude_none=True))
         if self.hangs:
             await trio.sleep_forever()
         vms = [{"id": id, "name": name, "state": "running"} for name, id in self.machines.items()]
-        if "find" in asked:
-            return {"vms": [vm for vm in vms if is_meant(asked["find"], vm)]}
-        told = {"host": HostStatus(self.name, self.name, "0.2.0").to_wire(), "number": 7}
-        return told if asked.get("number") == 7 else {**told, "vms": vms}
+        if asked.find is not None:
+            return HostReport(vms=[vm for vm in vms if is_meant(asked.find, vm)])
+        host = HostStatus(self.name, self.name, "0.2.0").to_wire()
+        return HostReport(host=host, number=7, vms=None if asked.number == 7 else vms)
 
 
 class GossipingHost(Host):
@@ -54,7 +55,7 @@ class GossipingHost(Host):
             await Reports(self.store, self.neighbours, self.events, self.tell).run()
 
     async def tell(self, asked):
-        return await super().tell(asked) | {"number": self.events.number}
+        return (await super().tell(asked)).model_copy(update={"number": self.events.number})
 
     def have(self, *names):
         self.machines = {name: name for name in names}
@@ -168,15 +169,15 @@ async def test_a_node_that_reports_is_not_asked_and_one_of_a_release_before_is(
 
 async def test_of_an_answer_and_a_report_the_newer_counts(board, autojump_clock):
     a, b, slow = Host(board, "a"), Host(board, "b", "db"), Host(board, "c")
-    empty = await b.tell({}) | {"vms": []}
+    host = (await b.tell(HostQuery())).host
     await a.neighbours.look()
-    a.neighbours.hear("b", empty | {"number": 6})
+    a.neighbours.hear("b", HostReport(host=host, vms=[], number=6))
     assert a.neighbours.known()[0].machines
     slow.hangs = True
     async with trio.open_nursery() as nursery:
         nursery.start_soon(a.neighbours.look)
         await trio.sleep(neighbours.PATIENCE / 2)
-        a.neighbours.hear("b", empty | {"number": 8})
+        a.neighbours.hear("b", HostReport(host=host, vms=[], number=8))
     assert not a.neighbours.known()[0].machines
 
 
@@ -216,9 +217,14 @@ async def test_what_means_nothing_here_is_said_and_breaks_nothing(board):
 
     other.answer("host.read", nonsense)
     [found] = await a.neighbours.look()
-    assert "means nothing here" in found.why
-    board.nodes["b"].methods["host.read"] = "no handler at all"
-    assert "means nothing here" in (await a.neighbours.look())[0].why
+    assert (found.state, "invalid" in found.why) == ("silent", True)
+
+    async def wrong_type(node, body):
+        return {"host": 7}
+
+    other.answer("host.read", wrong_type)
+    [found] = await a.neighbours.look()
+    assert (found.state, "invalid" in found.why) == ("silent", True)
 
 
 def test_a_host_is_read_back_and_what_newer_releases_add_is_ignored():

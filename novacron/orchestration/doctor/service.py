@@ -31,6 +31,7 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.orchestration.doctor.runner import Check, run_checks
 from novacron.orchestration.doctor.trial_vm import CLEANUP_SECONDS, TrialVm
+from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
@@ -70,7 +71,7 @@ class Doctor:
         self._launcher = Launcher(settings, data)
         self._trial_vm = TrialVm(own.id, hypervisor, self._launcher, storage)
         self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)
-        peers.answer(versions.HOST_VERSIONS, self._answer_versions)
+        versions.HOST_VERSIONS.serve(peers, self._answer_versions)
 
     async def remove_leftovers(self) -> None:
         """Remove the test VM of a run during which the node crashed."""
@@ -178,8 +179,8 @@ class Doctor:
             found["etcd"] = await etcd.installed_version()
         return found
 
-    async def _answer_versions(self, node: str, request: JsonObject) -> JsonObject:
-        return {"versions": await self._versions(), "time": time.time()}
+    async def _answer_versions(self, node: str, request: Empty) -> versions.HostVersions:
+        return versions.HostVersions(versions=await self._versions(), time=time.time())
 
 
 def _without_units(finding: Finding) -> Finding:

@@ -13,18 +13,26 @@ from typing import Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.record import Record
 
-HOST_VERSIONS: Final = "host.versions"
 """The peer request for a node's versions and its time."""
 PEER_SECONDS: Final = 10.0
 MAX_SKEW_SECONDS: Final = 2.0
 MOST_NAMES: Final = 5
 PACKAGE_DIRECTORY: Final = Path(__file__).parents[2]
+
+
+class HostVersions(PeerMessage):
+    versions: dict[str, str | None]
+    time: float
+    """The host's clock, in seconds since the epoch."""
+
+
+HOST_VERSIONS: Final = PeerCall("host.versions", Empty, HostVersions)
 
 
 class Supported(Record):
@@ -77,7 +85,9 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
         asked_at = time.time()
         try:
             with trio.fail_after(PEER_SECONDS):
-                theirs = await peers.ask(node.id, HOST_VERSIONS, {}, within=PEER_SECONDS)
+                theirs = await HOST_VERSIONS.call(
+                    peers, node.id, Empty(), timeout_seconds=PEER_SECONDS
+                )
         except UnknownRequestError:
             problems["versions"].append(f"{node.name} runs an older NovaCron")
             return
@@ -85,11 +95,11 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
             problems["unreachable"].append(f"{node.name} does not answer")
             return
         # Their clock was read at some moment between the request and the response.
-        skew = theirs["time"] - min(max(theirs["time"], asked_at), time.time())
+        skew = theirs.time - min(max(theirs.time, asked_at), time.time())
         if abs(skew) > MAX_SKEW_SECONDS:
             direction = "ahead" if skew > 0 else "behind"
             problems["clock"].append(f"the clock of {node.name} is {abs(skew):.0f} s {direction}")
-        if different := _differences(own, theirs["versions"]):
+        if different := _differences(own, theirs.versions):
             problems["versions"].append(f"{node.name} has {different}")
 
     nodes = peers.all()
@@ -114,7 +124,7 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
     )
 
 
-def _differences(own: Mapping[str, str | None], theirs: JsonObject) -> str:
+def _differences(own: Mapping[str, str | None], theirs: Mapping[str, str | None]) -> str:
     """Patch releases of QEMU and etcd work together, and a missing program is its host's finding."""
     found = []
     for name, here in own.items():

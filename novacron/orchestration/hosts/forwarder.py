@@ -27,7 +27,15 @@ from novacron.errors import (
     RemoteProtocolError,
     TransientError,
 )
+from novacron.orchestration.hosts.calls import (
+    CALL,
+    STREAM,
+    ForwardedCaller,
+    ForwardedRequest,
+    ForwardedResponse,
+)
 from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbours
+from novacron.orchestration.peer_calls import PeerCall
 from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
 from novacron.security import Principal
 from novacron.units import MIB
@@ -39,8 +47,6 @@ if TYPE_CHECKING:
     from novacron.orchestration.tasks.queue import Tasks
     from novacron.orchestration.vms.service import Machines
 
-CALL: Final = "operation.call"
-STREAM: Final = "operation.stream"
 ANSWER_WITHIN: Final = 28.0
 """Seconds for what lasts no longer by itself: less than ``api.request_timeout``, so that the caller hears
 which node did not answer."""
@@ -146,9 +152,17 @@ class Forwarder:
         said = await self._ask(node, STREAM, _call(stream, request, principal), ANSWER_WITHIN)
         return await self._peers.open_stream(node.id, str(said["service"]), WINDOW)
 
-    async def _ask(self, node: Node, method: str, body: JsonObject, within: float) -> JsonObject:
+    async def _ask(
+        self,
+        node: Node,
+        call: PeerCall[ForwardedRequest, ForwardedResponse],
+        request: ForwardedRequest,
+        timeout_seconds: float,
+    ) -> JsonObject:
         try:
-            said = await self._peers.ask(node.id, method, body, within=within)
+            response = await call.call(
+                self._peers, node.id, request, timeout_seconds=timeout_seconds
+            )
         except UnknownRequestError as exc:
             raise VmUnavailableError(
                 f"{node.name} takes no calls from other nodes",
@@ -161,10 +175,9 @@ class Forwarder:
                 why=str(exc),
                 remedy="it may have done what it was asked for; `novacron nodes` says who sees it",
             ) from exc
-        if "problem" in said:
-            raise error_of(said["problem"])
-        answer: JsonObject = said["answer"]
-        return answer
+        if response.problem is not None:
+            raise error_of(response.problem)
+        return response.answer or {}
 
     # --- Tasks -----------------------------------------------------------------------------------
 
@@ -194,18 +207,18 @@ class Forwarder:
         return found[0][0] if found else None
 
 
-def _call(name: str, request: BaseModel, principal: Principal) -> JsonObject:
-    return {
-        "name": name,
-        # What the caller did not say is the other node's to fill in: its release may know it better.
-        "request": request.model_dump(mode="json", exclude_unset=True),
-        "caller": {
-            "kind": principal.kind,
-            "name": principal.name,
-            "role": principal.role.value,
-            "resources": list(principal.resources),
-        },
-    }
+def _call(name: str, request: BaseModel, principal: Principal) -> ForwardedRequest:
+    return ForwardedRequest(
+        name=name,
+        # What the caller left out is the other node's to fill in: its release may have other defaults.
+        request=request.model_dump(mode="json", exclude_unset=True),
+        caller=ForwardedCaller(
+            kind=principal.kind,
+            name=principal.name,
+            role=principal.role,
+            resources=tuple(principal.resources),
+        ),
+    )
 
 
 def error_of(told: Mapping[str, Any]) -> NovaCronError:

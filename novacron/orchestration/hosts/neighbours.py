@@ -18,13 +18,14 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
+from novacron.orchestration.hosts.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
 from novacron.orchestration.hosts.status import HostStatus, read_host
+from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.references import SHORTEST
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
-HOST_READ: Final = "host.read"
 PATIENCE: Final = 1.0
 """Seconds that a look at all takes at most."""
 SHORT_PATIENCE: Final = 0.3
@@ -69,46 +70,42 @@ class Neighbour(Record):
         return STATUS[self.state]
 
 
-Answer = JsonObject | NovaCronError
+Answer = HostReport | Room | NovaCronError
 """A node's answer, or the reason why there is none."""
 
 
 class Neighbours:
     """Args:
-    tell: What this node says of its host and its machines, to what another one has asked:
-
-      - nothing: ``host``, ``vms``, and the ``number`` that these have until something changes;
-      - ``number``: the same without ``vms``, where that is still the number;
-      - ``find``, the name or id of a machine: ``vms`` with those that may be meant.
+    report: Reports on this node's host and VMs.
     """
 
     def __init__(
-        self, own: Node, peers: Peers, tell: Callable[[JsonObject], Awaitable[JsonObject]]
+        self, own: Node, peers: Peers, report: Callable[[HostQuery], Awaitable[HostReport]]
     ) -> None:
         self.own = own
         self._peers = peers
-        self._tell = tell
+        self._report = report
         self._known: dict[str, Neighbour] = {}
-        self._reports: dict[str, JsonObject] = {}
+        self._reports: dict[str, HostReport] = {}
         """The last of each node that has come by gossip."""
-        peers.answer(HOST_READ, self._answer)
+        HOST_READ.serve(peers, self._answer)
 
     async def run(self) -> None:
         """Keep in mind what the others are like."""
         while True:
             seen = self._peers.sees()
-            questions: dict[str, JsonObject] = {}
+            questions: dict[str, HostQuery] = {}
             for one in self.known():
                 id = one.node.id
-                reported = self._reports.get(id, {}).get("number")
+                reported = self._reports[id].number if id in self._reports else None
                 if one.state == "answers" and id in seen and reported == one.number:
                     self._known[id] = one._replace(heard_at=time.time())
                 else:
-                    questions[id] = {"number": one.number} if one.number else {}
+                    questions[id] = HostQuery(number=one.number or None)
             await self._look(LONG_PATIENCE, questions)
             await trio.sleep(EVERY)
 
-    def hear(self, id: str, report: JsonObject | None) -> None:
+    def hear(self, id: str, report: HostReport | None) -> None:
         """Take what a node says of itself unasked, perhaps by way of others; None: it says nothing any more."""
         node = next((node for node in self._peers.all() if node.id == id), None)
         if report is None or node is None:
@@ -116,7 +113,7 @@ class Neighbours:
             return
         self._reports[id] = report
         before = self._known.get(id, Neighbour(node, "silent"))
-        if report["number"] < before.number:
+        if report.number < before.number:
             # An answer was quicker.
             return
         one = self._judged(node, report)
@@ -143,10 +140,10 @@ class Neighbours:
 
     async def look(self, patience: float = PATIENCE) -> Sequence[Neighbour]:
         """The same once all have answered, or *patience* is over."""
-        await self._look(patience, {node.id: {} for node in self._peers.all()})
+        await self._look(patience, {node.id: HostQuery() for node in self._peers.all()})
         return self.known()
 
-    async def _look(self, patience: float, questions: Mapping[str, JsonObject]) -> None:
+    async def _look(self, patience: float, questions: Mapping[str, HostQuery]) -> None:
         earlier = dict(self._reports)
         answers = await self._ask_all(questions, patience)
         self._known = {
@@ -159,7 +156,7 @@ class Neighbours:
         for id, one in self._known.items():
             # What has come while the slowest was waited for may be newer than an answer.
             report = self._reports.get(id)
-            if report and report is not earlier.get(id) and report["number"] > one.number:
+            if report and report is not earlier.get(id) and report.number > one.number:
                 self.hear(id, report)
         states = Counter(one.state for one in self._known.values())
         for state, status in STATUS.items():
@@ -173,63 +170,55 @@ class Neighbours:
         if isinstance(answer, NovaCronError):
             why = answer.why if isinstance(answer, UnknownRequestError) else str(answer)
             return before._replace(node=node, state="silent", why=why)
+        if isinstance(answer, Room):
+            return _of_an_older_release(node, answer)
         try:
-            if "room" in answer:
-                return _of_an_older_release(node, answer["room"])
-            return Neighbour(
-                node,
-                "answers",
-                "",
-                time.time(),
-                read_host(answer["host"]),
-                _machines(answer.get("vms", before.machines)),
-                int(answer.get("number", 0)),
-            )
+            host = read_host(answer.host or {})
         except (TypeError, ValueError, KeyError) as exc:
-            why = f"it says what means nothing here: {exc}"
-            return before._replace(node=node, state="silent", why=why)
+            return before._replace(node=node, state="silent", why=f"invalid host report: {exc}")
+        vms = before.machines if answer.vms is None else answer.vms
+        return Neighbour(node, "answers", "", time.time(), host, vms, answer.number)
 
     async def _ask_about(self, unheard: Sequence[str]) -> None:
         """Ask the others about nodes that have not answered since this one started."""
         others = [id for id, one in self._known.items() if one.state == "answers"]
-        question: JsonObject = {"about": unheard}
+        question = HostQuery(about=tuple(unheard))
         answers = await self._ask_all(dict.fromkeys(others, question), SHORT_PATIENCE)
-        for answer in answers.values():
-            # Releases to come may say it in another way, and lose nothing by it but this.
-            with suppress(TypeError, ValueError, KeyError):
-                for told in answer["about"] if isinstance(answer, dict) else ():
-                    one = self._known.get(told["id"])
-                    if one is not None and float(told["heard_at"]) > (one.heard_at or 0.0):
-                        if one.node.id not in self._reports:
-                            host, machines = read_host(told["host"]), _machines(told["vms"])
-                            one = one._replace(host=host, machines=machines)
-                        self._known[one.node.id] = one._replace(heard_at=float(told["heard_at"]))
+        reports = [answer for answer in answers.values() if isinstance(answer, HostReport)]
+        for heard in (heard for report in reports for heard in report.about or ()):
+            one = self._known.get(heard.id)
+            if one is not None and heard.heard_at > (one.heard_at or 0.0):
+                # A later release may describe hosts in another way; only this hint is lost by that.
+                with suppress(TypeError, ValueError, KeyError):
+                    if one.node.id not in self._reports:
+                        one = one._replace(host=read_host(heard.host), machines=heard.vms)
+                    self._known[one.node.id] = one._replace(heard_at=heard.heard_at)
 
-    async def _answer(self, node: str, asked: JsonObject) -> JsonObject:
-        if "about" not in asked:
-            return await self._tell(asked)
-        known = [self._known[id] for id in asked["about"] if id in self._known]
-        return {
-            "about": [
-                {
-                    "id": one.node.id,
-                    "heard_at": one.heard_at,
-                    "host": one.host.to_wire(),
-                    "vms": list(one.machines),
-                }
+    async def _answer(self, node: str, query: HostQuery) -> HostReport:
+        if query.about is None:
+            return await self._report(query)
+        known = [self._known[id] for id in query.about if id in self._known]
+        return HostReport(
+            about=tuple(
+                Hearsay(
+                    id=one.node.id,
+                    heard_at=one.heard_at,
+                    host=one.host.to_wire(),
+                    vms=list(one.machines),
+                )
                 for one in known
                 if one.heard_at is not None and one.host is not None
-            ]
-        }
+            )
+        )
 
     async def _ask_all(
-        self, questions: Mapping[str, JsonObject], patience: float
+        self, questions: Mapping[str, HostQuery], patience: float
     ) -> dict[str, Answer]:
         """The answers that arrive within *patience*, by node id."""
         answers: dict[str, Answer] = {}
         seen = self._peers.sees()
 
-        async def ask(id: str, question: JsonObject) -> None:
+        async def ask(id: str, question: HostQuery) -> None:
             before = self._known.get(id)
             gone = before is not None and before.state == "silent" and id not in seen
             within = min(patience, SHORT_PATIENCE) if gone and patience <= PATIENCE else patience
@@ -239,20 +228,18 @@ class Neighbours:
                     answers[id] = await self._ask(id, question)
                 except NovaCronError as exc:
                     answers[id] = exc
-                except (TypeError, ValueError, KeyError) as exc:
-                    answers[id] = VmUnresponsiveError(f"it says what means nothing here: {exc}")
 
         async with trio.open_nursery() as nursery:
             for id, question in questions.items():
                 nursery.start_soon(ask, id, question)
         return answers
 
-    async def _ask(self, id: str, question: JsonObject) -> JsonObject:
+    async def _ask(self, id: str, question: HostQuery) -> HostReport | Room:
         try:
-            return await self._peers.ask(id, HOST_READ, question)
+            return await HOST_READ.call(self._peers, id, question)
         except UnknownRequestError:
             # One that starts knows neither.
-            return {"room": await self._peers.ask(id, "vm.room", {}), "vms": []}
+            return await ROOM.call(self._peers, id, Empty())
 
     def find(self, reference: str) -> Node:
         """The node of that name or id, or whose id begins so; maybe this one.
@@ -297,20 +284,23 @@ class Neighbours:
             if one.state == "answers" and any(vm["id"] == reference for vm in one.machines):
                 return one
         answers = await self._ask_all(
-            {node.id: {"find": reference} for node in self._peers.all()}, PATIENCE
+            {node.id: HostQuery(find=reference) for node in self._peers.all()}, PATIENCE
         )
         found: dict[str, tuple[Neighbour, str]] = {}
         mute = []
         # One that moves may be on two; the one that answers counts.
         asked = [one for one in self.known() if one.node.id in answers]
-        for one in sorted(asked, key=lambda one: isinstance(answers[one.node.id], dict)):
+        for one in sorted(
+            asked, key=lambda one: not isinstance(answers[one.node.id], NovaCronError)
+        ):
             answer = answers[one.node.id]
             if isinstance(answer, NovaCronError):
                 one = one._replace(state="silent", why=str(answer))
                 matching = [vm for vm in one.machines if is_meant(reference, vm)]
+            elif isinstance(answer, Room):
+                one, matching = one._replace(state="older"), []
             else:
-                one = one._replace(state="older" if "room" in answer else "answers")
-                matching = _machines(answer.get("vms", ()))
+                one, matching = one._replace(state="answers"), answer.vms or []
             mute += [one.node.name] if one.state != "answers" else []
             found |= {vm["id"]: (one, vm["name"]) for vm in matching}
         wanted = reference.lower()
@@ -363,20 +353,9 @@ def is_meant(reference: str, machine: Mapping[str, str]) -> bool:
     )
 
 
-def _machines(told: object) -> list[JsonObject]:
-    """Those in *told* that can be found and named."""
-    return [
-        vm
-        for vm in (told if isinstance(told, list | tuple) else ())
-        if isinstance(vm, dict)
-        and all(isinstance(vm.get(name), str) for name in ("id", "name", "state"))
-    ]
-
-
-def _of_an_older_release(node: Node, room: JsonObject) -> Neighbour:
-    free = int(room["free_bytes"])
+def _of_an_older_release(node: Node, room: Room) -> Neighbour:
     host = HostStatus(
-        node.id, node.name, BEFORE, cordoned=bool(room["cordoned"]), memory_limit_bytes=free
+        node.id, node.name, BEFORE, cordoned=room.cordoned, memory_limit_bytes=room.free_bytes
     )
     why = f"its release, {BEFORE}, does not tell other nodes of its machines"
     return Neighbour(node, "older", why, time.time(), host)

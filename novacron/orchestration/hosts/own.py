@@ -9,11 +9,11 @@ from typing import Final
 import trio
 
 from novacron import __version__
-from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.network import fastest_bps, interfaces
 from novacron.errors import NovaCronError
 from novacron.orchestration.events import Events
+from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.neighbours import is_meant
 from novacron.orchestration.hosts.status import (
     HeldImage,
@@ -72,17 +72,13 @@ class OwnHost:
         self._network_bps = 0
         self._spaces: dict[str, PoolSpace] = {}
 
-    async def tell(self, asked: JsonObject) -> JsonObject:
-        """Answer another node's question; see
-        :meth:`~novacron.orchestration.hosts.neighbours.Neighbours.look`."""
-        machines = self._machines.list
-        if "find" in asked:
-            return {"vms": [vm for vm in machines() if is_meant(str(asked["find"]), vm)]}
+    async def report(self, query: HostQuery) -> HostReport:
+        if query.find is not None:
+            return HostReport(vms=[vm for vm in self._machines.list() if is_meant(query.find, vm)])
         number = self._events.number
-        told: JsonObject = {"host": (await self.status()).to_wire(), "number": number}
-        if asked.get("number") != number:
-            told["vms"] = list(machines())
-        return told
+        host = (await self.status()).to_wire()
+        vms = None if query.number == number else list(self._machines.list())
+        return HostReport(host=host, number=number, vms=vms)
 
     async def status(self) -> HostStatus:
         if self._processor is None:

@@ -1,4 +1,4 @@
-"""Reports about hosts and machines, as records of gossip: a change is told once, and nobody has to ask.
+"""Reports about hosts and machines, as records of gossip: a change is report once, and nobody has to ask.
 
 A node has the records ``host``, ``vm/ID`` for each machine, and ``number``, which it writes last.
 """
@@ -19,6 +19,7 @@ from novacron.cluster.state.gossip.store import PREFIX, owner_of, prefix_of
 from novacron.cluster.state.store import Delete, Put, StateStore
 from novacron.component import JsonObject
 from novacron.orchestration.events import Events
+from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.neighbours import EVERY, Neighbours
 
 log = logging.getLogger("novacron.orchestration")
@@ -34,7 +35,7 @@ NUMBER: Final = "number"
 
 class Reports:
     """Args:
-    tell: As for :class:`~novacron.orchestration.hosts.neighbours.Neighbours`.
+    report: As for :class:`~novacron.orchestration.hosts.neighbours.Neighbours`.
     """
 
     def __init__(
@@ -42,12 +43,12 @@ class Reports:
         store: StateStore,
         neighbours: Neighbours,
         events: Events,
-        tell: Callable[[JsonObject], Awaitable[JsonObject]],
+        report: Callable[[HostQuery], Awaitable[HostReport]],
     ) -> None:
         self._store = store
         self._neighbours = neighbours
         self._events = events
-        self._tell = tell
+        self._report = report
         self._own = prefix_of(neighbours.own.id)
 
     async def run(self) -> None:
@@ -62,30 +63,31 @@ class Reports:
     async def _report_always(self) -> None:
         calm = False
         while True:
-            told = await self._tell({})
+            report = await self._report(HostQuery())
             try:
-                await self._report(told, calm=calm)
+                await self._publish(report, calm=calm)
             except StateError as exc:
                 log.warning("other nodes have to ask this one for its machines: %s", exc)
                 await self._store.delete(self._own + NUMBER)
                 await trio.sleep(EVERY)
             await trio.sleep(GATHER)
-            calm = not (await self._events.read(told["number"] - 1, EVERY))["events"]
+            calm = not (await self._events.read(report.number - 1, EVERY))["events"]
 
-    async def _report(self, told: JsonObject, *, calm: bool) -> None:
+    async def _publish(self, report: HostReport, *, calm: bool) -> None:
         """Write what differs. A new number alone is news only once it is *calm*: each step of a task makes one."""
         had = await self._records(self._neighbours.own.id)
         wanted = {
-            VM + vm["id"]: json.dumps({**vm, "uptime_seconds": None}).encode() for vm in told["vms"]
+            VM + vm["id"]: json.dumps({**vm, "uptime_seconds": None}).encode()
+            for vm in report.vms or ()
         }
-        host = json.dumps(told["host"]).encode()
+        host = json.dumps(report.host).encode()
         if HOST not in had or _steady(had[HOST]) != _steady(host):
             wanted[HOST] = host
         changes: list[Put | Delete] = [
             *(Delete(self._own + key) for key in had if key.startswith(VM) and key not in wanted),
             *(Put(self._own + key, one) for key, one in wanted.items() if one != had.get(key)),
         ]
-        number = str(told["number"]).encode()
+        number = str(report.number).encode()
         if changes or (calm and number != had.get(NUMBER)):
             changes.append(Put(self._own + NUMBER, number))
         for start in range(0, len(changes), BATCH):
@@ -114,13 +116,13 @@ def _steady(record: bytes) -> JsonObject:
     return {**host, "sees": sorted(host["sees"]), "pools": [pool["name"] for pool in host["pools"]]}
 
 
-def _read(records: dict[str, bytes]) -> JsonObject | None:
+def _read(records: dict[str, bytes]) -> HostReport | None:
     """As their node would answer; None: they are not all there, or mean nothing here."""
     try:
         vms = [json.loads(value) for key, value in records.items() if key.startswith(VM)]
         for vm in vms:
             if vm.get("started_at") is not None:
                 vm["uptime_seconds"] = max(0.0, time.time() - vm["started_at"])
-        return {"host": json.loads(records[HOST]), "vms": vms, "number": int(records[NUMBER])}
+        return HostReport(host=json.loads(records[HOST]), vms=vms, number=int(records[NUMBER]))
     except (AttributeError, KeyError, TypeError, ValueError):
         return None

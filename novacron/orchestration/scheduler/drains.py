@@ -12,15 +12,18 @@ import trio
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.hosts.calls import ROOM, Room
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.migration.timetable import Timetable, far_nodes
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.orchestration.scheduler.candidates import fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import Learner
@@ -40,6 +43,34 @@ REUNION: Final = 60.0
 """Seconds that a node waits for all others after its start, before it asks those that are there."""
 FIRST_RETRY_SECONDS: Final = 1.0
 LONGEST_RETRY_SECONDS: Final = 15.0
+
+
+class Drain(TaskArguments):
+    KIND = "node.drain"
+    to: str | None = None
+    reason: str = ""
+    for_shutdown: bool = False
+
+
+class Undrain(TaskArguments):
+    KIND = "node.undrain"
+
+
+class ReturnRequest(PeerMessage):
+    """Migrate back the VMs that the caller's drain brought."""
+
+    look: bool = False
+    """Start nothing; only report."""
+
+
+class ReturnResponse(PeerMessage):
+    left: tuple[str, ...]
+    """Names of the VMs that are on their way."""
+    stayed: tuple[str, ...]
+    """The VMs that stay, each with the reason."""
+
+
+RETURN: Final = PeerCall("vm.return", ReturnRequest, ReturnResponse)
 
 
 class _Placement(Record):
@@ -76,10 +107,10 @@ class Drains:
         self._retry_seconds = settings.drain_retry_timeout
         self._shuts_down = False
         self._tasks = tasks
-        tasks.handle("node.drain", self._drain, idle=True)
-        tasks.handle("node.undrain", self._undrain, idle=True)
-        peers.answer("vm.room", self._tell_room)
-        peers.answer("vm.return", self._give_back)
+        tasks.register(Drain, self._drain, idle=True)
+        tasks.register(Undrain, self._undrain, idle=True)
+        ROOM.serve(peers, self._report_room)
+        RETURN.serve(peers, self._return_vms)
 
     async def drain(self, wanted: DrainNode, caller: str) -> Task:
         """Let no machine come any more, and move those that are here to other nodes."""
@@ -87,11 +118,11 @@ class Drains:
             await self._peers.find(wanted.to)
         self._shuts_down |= wanted.for_shutdown
         for task in self._tasks.list("active"):
-            if wanted.for_shutdown and task["kind"] in ("node.drain", "node.undrain"):
+            if wanted.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
                 # A host that shuts down cannot be asked to try again later.
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
-            elif task["kind"] in ("node.drain", "node.undrain"):
+            elif task["kind"] in (Drain.KIND, Undrain.KIND):
                 raise VmConflictError(
                     "this node is being drained or undrained already",
                     why=f"by the task {task['id'][:8]}",
@@ -101,8 +132,8 @@ class Drains:
             await self._admission.cordon(wanted.reason or "it is drained")
         elif self._machines(for_shutdown=True) and not self._admission.view([])["cordoned"]:
             await self._admission.cordon(SHUTDOWN)
-        return await self._tasks.submit(
-            "node.drain", "", wanted.model_dump(), caller=caller, resumes=not wanted.for_shutdown
+        return await self._tasks.enqueue(
+            Drain(**wanted.model_dump()), "", caller=caller, resumes=not wanted.for_shutdown
         )
 
     async def after_start(self) -> None:
@@ -127,11 +158,11 @@ class Drains:
     async def undrain(self, caller: str) -> Task:
         """Let machines come again, and have those back that :meth:`drain` moved away."""
         for task in self._tasks.list("active"):
-            if task["kind"] == "node.drain":
+            if task["kind"] == Drain.KIND:
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
         await self._admission.uncordon()
-        return await self._tasks.submit("node.undrain", "", {}, caller=caller)
+        return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
     async def plan(self, wanted: DrainNode) -> JsonObject:
         """Where each machine would go, without moving any."""
@@ -146,9 +177,8 @@ class Drains:
 
     # --- Leaving -----------------------------------------------------------------------------------
 
-    async def _drain(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        for_shutdown = arguments.get("for_shutdown", False)
+    async def _drain(self, context: TaskContext, arguments: Drain) -> None:
+        for_shutdown = arguments.for_shutdown
         pending = self._machines(for_shutdown=for_shutdown)
         total = len(pending)
         moved: list[str] = []
@@ -158,8 +188,8 @@ class Drains:
             again = set()
             for machine in pending:
                 stayed.pop(machine.name, None)
-                running.progress(f"moving {machine.name}", len(moved), total, "machines")
-                why, may_change = await self._evacuate(machine, running.task)
+                context.progress(f"moving {machine.name}", len(moved), total, "machines")
+                why, may_change = await self._evacuate(machine, arguments.to, context.task.caller)
                 if not why:
                     moved.append(machine.name)
                     last_success = trio.current_time()
@@ -174,7 +204,7 @@ class Drains:
             ):
                 break
             log.warning("the drain will retry: %s", _reasons(stayed))
-            running.progress("waiting to retry", len(moved), total, "machines")
+            context.progress("waiting to retry", len(moved), total, "machines")
             await trio.sleep(pause_seconds)
             pause_seconds = min(LONGEST_RETRY_SECONDS, 2 * pause_seconds)
             pending = [one for one in self._machines(for_shutdown=True) if one.id in again]
@@ -186,16 +216,14 @@ class Drains:
                 if for_shutdown
                 else "mend that and drain again, or shut them down and delete or export them",
             )
-        await running.commit(result={"moved": moved})
+        await context.commit(result={"moved": moved})
 
-    async def _evacuate(self, machine: Vm, drain: Task) -> tuple[str, bool]:
+    async def _evacuate(self, machine: Vm, to: str | None, caller: str) -> tuple[str, bool]:
         """Why *machine* stayed here, empty where it is gone; and whether another attempt might succeed."""
-        node, why, may_change = await self._place(
-            machine, await self._others(drain.arguments["to"])
-        )
+        node, why, may_change = await self._place(machine, await self._others(to))
         if node is None:
             return why, may_change
-        return await self._move(machine, node, drain.caller), True
+        return await self._move(machine, node, caller), True
 
     async def _move(self, machine: Vm, node: Node, caller: str) -> str:
         """Why *machine* stayed here; empty where it is gone."""
@@ -273,30 +301,30 @@ class Drains:
         await self._learner.foresee(fleet, {one.node.id: one.machines for one in neighbours})
         return fleet
 
-    async def _tell_room(self, node: str, body: JsonObject) -> JsonObject:
+    async def _report_room(self, node: str, request: Empty) -> Room:
         view = self._admission.view(self._power.running())
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
-        return {"cordoned": view["cordoned"], "free_bytes": free}
+        return Room(cordoned=view["cordoned"], free_bytes=free)
 
     # --- Coming back -------------------------------------------------------------------------------
 
-    async def _undrain(self, running: TaskContext) -> None:
+    async def _undrain(self, context: TaskContext, arguments: Undrain) -> None:
         """Each node sends back what it was given by this one's drain."""
-        stayed = []
+        stayed: list[str] = []
         for node in self._peers.all():
-            running.progress(f"asking {node.name} for machines of this node")
+            context.progress(f"asking {node.name} for machines of this node")
             try:
-                answer = await self._peers.ask(node.id, "vm.return", {})
-                while answer["left"]:
-                    running.progress(f"{node.name} sends {', '.join(answer['left'][:5])}")
+                answer = await RETURN.call(self._peers, node.id, ReturnRequest())
+                while answer.left:
+                    context.progress(f"{node.name} sends {', '.join(answer.left[:5])}")
                     await trio.sleep(1)
-                    answer = await self._peers.ask(node.id, "vm.return", {"look": True})
-                stayed += answer["stayed"]
+                    answer = await RETURN.call(self._peers, node.id, ReturnRequest(look=True))
+                stayed += answer.stayed
             except NovaCronError as exc:
                 stayed.append(f"{node.name}: {exc}")
-        await running.commit(result={"stayed": stayed})
+        await context.commit(result={"stayed": stayed})
 
-    async def _give_back(self, node: str, body: JsonObject) -> JsonObject:
+    async def _return_vms(self, node: str, request: ReturnRequest) -> ReturnResponse:
         """Send back what came from *node* when that was drained; with ``look``, say what is under way."""
         left, stayed = [], []
         for machine in list(self._inventory.machines.values()):
@@ -307,7 +335,7 @@ class Drains:
             if move is None or not move.drained or (move.node, move.state) != (node, "arrived"):
                 continue
             under_way = self._tasks.busy(machine.id) == "vm.migrate"
-            if not under_way and not body.get("look"):
+            if not under_way and not request.look:
                 try:
                     await self._migration.migrate(MigrateVm(vm=machine.id, to=node), f"node:{node}")
                     under_way = True
@@ -318,7 +346,7 @@ class Drains:
                 left.append(machine.name)
             else:
                 stayed.append(f"{machine.name}: see `novacron task list` there")
-        return {"left": left, "stayed": stayed}
+        return ReturnResponse(left=tuple(left), stayed=tuple(stayed))
 
 
 def _reasons(stayed: Mapping[str, str]) -> str:

@@ -10,10 +10,10 @@ from typing import Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm
 from novacron.orchestration.tasks.queue import Tasks
@@ -28,12 +28,23 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 
-SEND: Final = "image.send"
 UNOPENED: Final = 64
 """Streams that were asked for and not opened yet; past it the oldest is forgotten."""
 
 PARTS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd": "boot"}
 """Fields of a new machine that name an image, and its kind."""
+
+
+class ImageRequest(PeerMessage):
+    sha256: str
+
+
+class ImageResponse(PeerMessage):
+    service: str
+    """The stream service that sends the image, once."""
+
+
+SEND: Final = PeerCall("image.send", ImageRequest, ImageResponse)
 
 
 class Source(Record):
@@ -62,7 +73,7 @@ class ImageFetcher:
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """By the image's hash: two machines that start from one image fetch it once."""
         self._unopened: list[str] = []
-        peers.answer(SEND, self._answer)
+        SEND.serve(peers, self._answer)
 
     # --- Which there are -------------------------------------------------------------------------
 
@@ -124,8 +135,10 @@ class ImageFetcher:
         async with self._turns[image.sha256]:
             if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
                 return
-            said = await self._peers.ask(source.node.id, SEND, {"sha256": image.sha256})
-            stream = await self._peers.open_stream(source.node.id, str(said["service"]))
+            response = await SEND.call(
+                self._peers, source.node.id, ImageRequest(sha256=image.sha256)
+            )
+            stream = await self._peers.open_stream(source.node.id, response.service)
             async with stream:
                 task = await self._images.receive(
                     "",
@@ -141,18 +154,17 @@ class ImageFetcher:
 
     # --- For other nodes ---------------------------------------------------------------------------
 
-    async def _answer(self, node: str, body: JsonObject) -> JsonObject:
-        """The service that sends the image, once."""
-        wanted = str(body["sha256"])
+    async def _answer(self, node: str, request: ImageRequest) -> ImageResponse:
+        wanted = request.sha256
         image = next((one for one in self._inventory.images.values() if one.sha256 == wanted), None)
         if image is None:
             raise VmNotFoundError("the image is not on this node any more")
-        service = f"{SEND}.{secrets.token_hex(16)}"
+        service = f"{SEND.method}.{secrets.token_hex(16)}"
         self._peers.serve_streams(service, partial(self._send, service, image))
         self._unopened.append(service)
         while len(self._unopened) > UNOPENED:
             self._peers.stop_streams(self._unopened.pop(0))
-        return {"service": service}
+        return ImageResponse(service=service)
 
     async def _send(self, service: str, image: Image, stream: trio.abc.HalfCloseableStream) -> None:
         self._peers.stop_streams(service)

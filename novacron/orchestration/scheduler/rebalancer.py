@@ -24,6 +24,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_of_listed,
 )
 from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.service import Machines
 from novacron.placement.balance import Placed, Step, apply, best_step
 from novacron.record import Record
@@ -73,6 +74,13 @@ class _Move(Record):
         }
 
 
+class RebalanceCluster(TaskArguments):
+    KIND = "cluster.rebalance"
+    wanted: Rebalance
+    principal: tuple[str, str, Role, tuple[str, ...]]
+    """The caller's kind, name, role and resources: other nodes authorise each migration anew."""
+
+
 class Rebalancer:
     def __init__(
         self,
@@ -91,7 +99,7 @@ class Rebalancer:
         self._neighbours = neighbours
         self._forwarder = forwarder
         self._fill_to = fill_to
-        tasks.handle("cluster.rebalance", self._run, idle=True)
+        tasks.register(RebalanceCluster, self._run, idle=True)
 
     async def run(self, after: float) -> None:
         """Have a machine leave this host each time that was too full for *after* seconds, or never where that
@@ -130,33 +138,24 @@ class Rebalancer:
 
     async def start(self, wanted: Rebalance, caller: str, principal: Principal) -> Task:
         for task in self._tasks.list("active"):
-            if task["kind"] == "cluster.rebalance":
+            if task["kind"] == RebalanceCluster.KIND:
                 raise VmConflictError(
                     "machines are being moved for balance already",
                     why=f"by the task {task['id'][:8]}",
                     remedy=f"wait for it, or end it: novacron task cancel {task['id'][:8]}",
                 )
-        arguments = {
-            "wanted": wanted.model_dump(),
-            "principal": [
-                principal.kind,
-                principal.name,
-                principal.role.value,
-                list(principal.resources),
-            ],
-        }
-        return await self._tasks.submit("cluster.rebalance", "", arguments, caller=caller)
+        who = (principal.kind, principal.name, principal.role, tuple(principal.resources))
+        return await self._tasks.enqueue(
+            RebalanceCluster(wanted=wanted, principal=who), "", caller=caller
+        )
 
-    async def _run(self, running: TaskContext) -> None:
+    async def _run(self, context: TaskContext, arguments: RebalanceCluster) -> None:
         """Look anew before each move: machines come, go and grow meanwhile."""
-        arguments = running.task.arguments
-        wanted = Rebalance.model_validate(arguments["wanted"])
-        kind, name, role, resources = arguments["principal"]
-        principal = Principal(kind, name, Role(role), tuple(resources))
+        wanted, principal = arguments.wanted, Principal(*arguments.principal)
         refused: dict[tuple[str, str], str] = {}
         moved: dict[str, JsonObject] = {}
         while True:
-            running.progress("looking at the nodes")
+            context.progress("looking at the nodes")
             scene = await self._look(wanted)
             for placed in list(scene.machines):
                 if scene.ids[placed.need.name, placed.host] in moved:
@@ -164,12 +163,12 @@ class Rebalancer:
             move = await self._next(scene, principal, refused)
             if move is None:
                 break
-            running.progress(f"moving {move.name} from {move.source.name} to {move.target.name}")
-            if why := await self._move(move, running, principal):
+            context.progress(f"moving {move.name} from {move.source.name} to {move.target.name}")
+            if why := await self._move(move, context, principal):
                 refused[move.name, move.target.id] = why
             else:
                 moved[move.vm] = move.shown()
-        await running.commit(result={"moves": list(moved.values()), "refused": _told(refused)})
+        await context.commit(result={"moves": list(moved.values()), "refused": _told(refused)})
 
     # --- What to move ----------------------------------------------------------------------------
 
@@ -231,13 +230,13 @@ class Rebalancer:
 
     # --- Moving ----------------------------------------------------------------------------------
 
-    async def _move(self, move: _Move, running: TaskContext, principal: Principal) -> str:
+    async def _move(self, move: _Move, context: TaskContext, principal: Principal) -> str:
         """Why the machine stayed; empty where it has moved."""
         wanted = MigrateVm(vm=move.vm, to=move.target.id)
         here = move.source.id == self._neighbours.own.id
         try:
             if here:
-                task = (await self._migration.migrate(wanted, running.task.caller)).view()
+                task = (await self._migration.migrate(wanted, context.task.caller)).view()
             else:
                 asked = await self._forwarder.ask(move.source, "vm.migrate", wanted, principal)
                 task = asked["task"]

@@ -28,7 +28,7 @@ from novacron.orchestration.scheduler.candidates import (
 )
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import check_done
+from novacron.orchestration.tasks.record import TaskArguments, check_done
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import Learner, Life
 from novacron.orchestration.vms.power import Power
@@ -46,6 +46,7 @@ from novacron.vm.errors import (
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.cpu_models import invalid_model, spell_model
 from novacron.vm.settings import LONGEST_CPU_MODEL, version_of_settings
+from novacron.vm.spec import Stored
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision
@@ -56,6 +57,27 @@ log = logging.getLogger("novacron.orchestration")
 TRIES: Final = 5
 """Hosts that are asked to take a machine, one after the other. What is known of them is a moment old."""
 EVERYWHERE: Final = "0.0.0.0"
+
+
+class _SourceNode(Stored):
+    id: str
+    name: str
+
+
+class _SourceImage(Stored):
+    id: str
+    name: str
+    kind: str
+    sha256: str
+    file_bytes: int
+
+
+class FetchAndCreate(TaskArguments):
+    """Fetch images from other nodes, then create a VM from them."""
+
+    KIND = "vm.fetch"
+    wanted: CreateVm
+    sources: tuple[tuple[_SourceNode, _SourceImage], ...]
 
 
 class Scheduler:
@@ -86,7 +108,7 @@ class Scheduler:
         self._peers = peers
         self._fill_to = fill_to
         self._fetcher = fetcher
-        tasks.handle("vm.fetch", self._fetch, idle=True)
+        tasks.register(FetchAndCreate, self._fetch, idle=True)
 
     # --- Making one ------------------------------------------------------------------------------
 
@@ -263,30 +285,28 @@ class Scheduler:
         # Its name may be another one here.
         hashes = {field: source.image.sha256 for field, source in missing.items()}
         wanted = wanted.model_copy(update=hashes)
-        arguments = {
-            "wanted": wanted.model_dump(mode="json", exclude_unset=True),
-            "sources": [
-                [source.node._asdict(), source.image._asdict()] for source in missing.values()
-            ],
-        }
-        task = await self._tasks.submit("vm.fetch", wanted.name, arguments, caller=caller)
+        sources = tuple(
+            (_SourceNode(**source.node._asdict()), _SourceImage(**source.image._asdict()))
+            for source in missing.values()
+        )
+        arguments = FetchAndCreate(wanted=wanted, sources=sources)
+        task = await self._tasks.enqueue(arguments, wanted.name, caller=caller)
         return {"task": self._tasks.view(task.id)}
 
     async def _machine_type(self) -> str:
         qemu = (await self._hypervisor.facts()).qemu
         return common_type(qemu, (one.host for one in self._neighbours.known()))
 
-    async def _fetch(self, running: TaskContext) -> None:
-        """Get the images, then make the machine."""
-        arguments = running.task.arguments
-        for node, image in arguments["sources"]:
-            source = Source(Node(**node), HeldImage(**image))
-            await self._fetcher.fetch(source, running.task.caller, running.progress)
-        running.progress("making the machine")
-        wanted = CreateVm.model_validate(arguments["wanted"])
-        task = await self._machines.create(wanted, running.task.caller, await self._machine_type())
+    async def _fetch(self, context: TaskContext, arguments: FetchAndCreate) -> None:
+        for node, image in arguments.sources:
+            source = Source(Node(node.id, node.name), HeldImage(**image.model_dump()))
+            await self._fetcher.fetch(source, context.task.caller, context.progress)
+        context.progress("creating the VM")
+        task = await self._machines.create(
+            arguments.wanted, context.task.caller, await self._machine_type()
+        )
         done = await self._seen_through(task)
-        await running.commit(result=done.result)
+        await context.commit(result=done.result)
 
     async def _seen_through(self, task: Task) -> Task:
         """Raises VmError: it failed. Who cancels what waits for it cancels it as well."""

@@ -16,6 +16,7 @@ from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put
 from novacron.ml.errors import ModelUnavailableError
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.vm.spec import Vm
@@ -70,6 +71,14 @@ def classified(lives: Iterable[Life]) -> dict[Life, tuple[int, float]]:
     return found
 
 
+class Train(TaskArguments):
+    KIND = "ml.train"
+    model: str
+    traces: str | None = None
+    seed: int = 0
+    promote: bool = False
+
+
 class Learner:
     """Args:
     places: Whether lifetimes count in placement.
@@ -83,7 +92,7 @@ class Learner:
         self._tasks = tasks
         self._places = places
         self.ml = ml
-        tasks.handle("ml.train", self._train, idle=True)
+        tasks.register(Train, self._train, idle=True)
 
     async def engine(self) -> Engine:
         """Raises ModelUnavailableError."""
@@ -128,25 +137,26 @@ class Learner:
             return {}
         return await trio.to_thread.run_sync(_foresee, fleet, curves, listed, coming)
 
-    async def train(self, arguments: JsonObject, caller: str) -> Task:
+    async def train(self, request: JsonObject, caller: str) -> Task:
         """One training at a time. Raises ModelError."""
-        name = (await self.engine()).model(arguments["model"]).name
-        return await self._tasks.submit("ml.train", name, arguments, caller=caller, holds=["ml"])
+        arguments = Train.model_validate(request)
+        name = (await self.engine()).model(arguments.model).name
+        return await self._tasks.enqueue(arguments, name, caller=caller, holds=["ml"])
 
-    async def _train(self, running: TaskContext) -> None:
-        name, arguments = running.task.subject, running.task.arguments
+    async def _train(self, context: TaskContext, arguments: Train) -> None:
+        name = context.task.subject
         engine = await self.engine()
         result = await engine.train(
             name,
-            arguments["seed"],
-            arguments["traces"],
+            arguments.seed,
+            arguments.traces,
             self.lives,
-            lambda done: running.progress("training", round(100 * done), 100, "steps"),
+            lambda done: context.progress("training", round(100 * done), 100, "steps"),
         )
-        promoted = arguments["promote"] and result["better"]
+        promoted = arguments.promote and result["better"]
         if promoted:
             await engine.model(name).promote(result["version"])
-        await running.commit(result=result | {"promoted": promoted})
+        await context.commit(result=result | {"promoted": promoted})
 
 
 def _foresee(
