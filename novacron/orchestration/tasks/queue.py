@@ -3,10 +3,12 @@
 A task is run at least once. Before a step has an effect that outlives the process, it notes how to
 undo it; the notes are dropped in the same change that keeps the task's result. So a task that failed,
 was cancelled or was cut off by a crash leaves nothing behind, and can be tried again from its start.
+A rollback that fails shows on its VM, and is retried before that VM's next task.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -22,9 +24,10 @@ from novacron.errors import DatabaseError, NovaCronError
 from novacron.orchestration.events import Events
 from novacron.orchestration.references import find
 from novacron.orchestration.stored_records import UnreadableRecord, load_records
-from novacron.orchestration.tasks.progress import Pace, Progress, Speed
+from novacron.orchestration.tasks.entry import Entry
+from novacron.orchestration.tasks.progress import Progress, Speed
 from novacron.orchestration.tasks.record import Task, TaskArguments, Undo, UndoStep
-from novacron.orchestration.tasks.trace import TaskTrace
+from novacron.orchestration.tasks.rollback import Rollbacks, UndoHandler, blocked_by
 from novacron.vm.errors import VmConflictError
 
 __all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
@@ -34,6 +37,7 @@ log = logging.getLogger("novacron.tasks")
 ENDED = frozenset({"done", "failed", "cancelled"})
 PROGRESS_INTERVAL = 0.2
 """Seconds between two versions of a task that only got further."""
+ROLLBACK_RETRY_SECONDS = 5.0
 RETRY_DELAY = 2.0
 """Seconds before the second attempt; doubled each time."""
 
@@ -41,7 +45,7 @@ RETRY_DELAY = 2.0
 class TaskContext:
     """One attempt, as its handler sees it."""
 
-    def __init__(self, tasks: Tasks, entry: _Entry) -> None:
+    def __init__(self, tasks: Tasks, entry: Entry) -> None:
         self._tasks = tasks
         self._entry = entry
 
@@ -52,7 +56,7 @@ class TaskContext:
     @property
     def cancelled(self) -> bool:
         """Whether somebody asked for its end, as opposed to the node's."""
-        return bool(self._entry.wanted)
+        return self._entry.cancel_requested
 
     def progress(
         self,
@@ -72,13 +76,13 @@ class TaskContext:
         """Note durably how to take back an effect that is about to be made, and make *changes* to the
         host's records with it."""
         undo = (*self.task.undo, Undo(kind=kind, arguments=arguments))
-        await self._tasks._keep(self._entry, self.task.model_copy(update={"undo": undo}), changes)
+        await self._tasks._save(self._entry, self.task.model_copy(update={"undo": undo}), changes)
 
     async def record_undo(self, step: UndoStep, *changes: Change) -> None:
         """Store how to roll back an effect before it is made, in one transaction with *changes*."""
         stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))
         task = self.task.model_copy(update={"undo": (*self.task.undo, stored)})
-        await self._tasks._keep(self._entry, task, changes)
+        await self._tasks._save(self._entry, task, changes)
 
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
         """Make *changes* to the host's records and end the task, in one. What it noted to undo stays."""
@@ -90,35 +94,6 @@ Step = TypeVar("Step", bound=UndoStep)
 Handler = Callable[[TaskContext], Awaitable[None]]
 BeforeTask = Callable[[Task], Awaitable[None]]
 """Awaited before each attempt, which fails if it does."""
-UndoHandler = Callable[..., Awaitable[None]]
-
-
-class _Entry:
-    """A task with what is not kept."""
-
-    __slots__ = (
-        "changed",
-        "pace",
-        "progress",
-        "scope",
-        "shown",
-        "task",
-        "trace",
-        "version",
-        "wanted",
-    )
-
-    def __init__(self, task: Task) -> None:
-        self.task = task
-        self.trace = TaskTrace(task)
-        self.version = 1
-        self.progress = Progress()
-        self.pace = Pace()
-        self.shown = 0.0
-        self.changed = trio.Event()
-        self.scope: trio.CancelScope | None = None
-        self.wanted = ""
-        """``cancelled`` once somebody asked for that."""
 
 
 class Tasks:
@@ -130,10 +105,9 @@ class Tasks:
         self._records = records
         self._events = events
         self._settings = settings
-        self._entries: dict[str, _Entry] = {}
+        self._entries: dict[str, Entry] = {}
         self._handlers: dict[str, Handler] = {}
-        self._undoing: dict[str, UndoHandler] = {}
-        self._safe_later: set[str] = set()
+        self._rollbacks = Rollbacks(self._save)
         self._held: set[str] = set()
         self._idle: set[str] = set()
         self._despite_rollback: set[str] = set()
@@ -234,41 +208,37 @@ class Tasks:
             self._idle.add(kind)
 
     def undo(self, kind: str, handler: UndoHandler, *, safe_later: bool = False) -> None:
-        """*handler* takes back effects noted as *kind*: also twice, and also where there is none.
-
-        *safe_later*: the step touches nothing that an operator, a guest or another task can have used
-        since its task ended. Only such a step is tried again at the node's next start if it failed.
-        """
-        self._undoing[kind] = handler
-        if safe_later:
-            self._safe_later.add(kind)
+        """:meth:`register_undo`, for a step as it is stored."""
+        self._rollbacks.register(kind, handler, safe_later=safe_later)
 
     async def open(self) -> None:
         """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
         tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
-            self._entries[task.id] = _Entry(task)
+            self._entries[task.id] = Entry(task)
 
     async def run(self, nursery: trio.Nursery, before: BeforeTask | None = None) -> None:
         """Roll back what was interrupted, then start the waiting tasks."""
         self._before = before
         for entry in list(self._entries.values()):
             if entry.task.state in ENDED:
-                await self._drop_stale_undo(entry)
-            await self._take_back(entry)
+                await self._rollbacks.drop_stale_steps(entry)
+            await self._rollbacks.run(entry)
             task = entry.task
             if task.state == "running":
                 if task.resumes:
-                    await self._keep(entry, task.model_copy(update={"state": "waiting"}))
+                    await self._save(entry, task.model_copy(update={"state": "waiting"}))
                     continue
                 error = {
-                    "what": f"{task.kind} of {task.subject} was cut off",
-                    "why": "the node ended while it ran; what it had made was taken back",
+                    "what": f"{task.kind} of {task.subject} was interrupted",
+                    "why": "the node stopped while it ran; "
+                    + ("its rollback is pending" if task.undo else "it was rolled back"),
                     "remedy": "start it again",
                     "code": "task.cut_off",
                 }
                 await self._finish(entry, "failed", (), error=error)
         self._nursery = nursery
+        nursery.start_soon(self._retry_rollbacks)
         self._start_waiting()
 
     def close(self) -> None:
@@ -307,24 +277,24 @@ class Tasks:
             overtakes=overtakes,
             deadline=deadline,
         )
-        entry = _Entry(task)
+        entry = Entry(task)
         await self._records.apply(self._put(task))
         self._entries[task.id] = entry
-        self._tell(entry)
+        self._publish(entry)
         self._start_waiting()
         return task
 
     def list(self, state: str = "all") -> Sequence[JsonObject]:
         """Newest first."""
         return [
-            _view(entry)
+            entry.view()
             for entry in reversed(self._entries.values())
             if state == "all" or (entry.task.state in ENDED) == (state == "ended")
         ]
 
     def view(self, reference: str) -> JsonObject:
         """Raises VmNotFoundError."""
-        return _view(self._find(reference))
+        return self._find(reference).view()
 
     async def watch(self, reference: str, version: int = 0, wait: float = 0.0) -> JsonObject:
         """The task once its version is above *version*, or as it is after *wait* seconds."""
@@ -332,7 +302,7 @@ class Tasks:
         with trio.move_on_after(wait):
             while entry.version <= version and entry.task.state not in ENDED:
                 await entry.changed.wait()
-        return _view(entry)
+        return entry.view()
 
     async def ended(self, id: str) -> Task:
         """The task, once it has ended."""
@@ -342,23 +312,30 @@ class Tasks:
         return entry.task
 
     async def cancel(self, reference: str) -> JsonObject:
-        """End a task and take back what it made. Returns once that is done.
+        """End a task and roll it back; returns once that is done. Of an ended task, abandon the rollback
+        that keeps failing.
 
         Raises:
           VmConflictError: it has ended already.
         """
         entry = self._find(reference)
+        if entry.task.state in ENDED and entry.task.rollback_error:
+            await self._rollbacks.abandon(entry)
+            return entry.view()
         if entry.task.state in ENDED:
             raise VmConflictError(
                 f"cannot cancel task {entry.task.id[:8]}", why=f"it is {entry.task.state} already"
             )
-        entry.wanted = "cancelled"
+        entry.cancel_requested = True
         if entry.scope is not None:
             entry.scope.cancel()
             await self.ended(entry.task.id)
         else:
-            await self._finish(entry, "cancelled", ())
-        return _view(entry)
+            with trio.CancelScope(shield=True):
+                await self._finish(entry, "cancelled", ())
+            # It may have kept later tasks from resources that it was waiting for.
+            self._start_waiting()
+        return entry.view()
 
     def busy(self, id: str) -> str:
         """The kind of task that works on the machine or image *id*, or an empty text."""
@@ -366,7 +343,8 @@ class Tasks:
             (
                 entry.task.kind
                 for entry in self._entries.values()
-                if entry.task.state not in ENDED and id in entry.task.holds
+                if (entry.task.state not in ENDED or entry.retrying_rollback)
+                and id in entry.task.holds
             ),
             "",
         )
@@ -390,7 +368,7 @@ class Tasks:
         needed = set(self._held)
         for entry in list(self._entries.values()):
             task = entry.task
-            if task.state != "waiting" or entry.scope is not None:
+            if task.state != "waiting" or entry.scope is not None or entry.cancel_requested:
                 continue
             if task.overtakes:
                 entry.scope = trio.CancelScope()
@@ -406,7 +384,7 @@ class Tasks:
                 spans.within(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
             needed.update(task.holds)
 
-    async def _run(self, entry: _Entry) -> None:
+    async def _run(self, entry: Entry) -> None:
         try:
             while entry.task.state not in ENDED:
                 await self._attempt(entry)
@@ -421,9 +399,11 @@ class Tasks:
         # Not where the node stops: each would be cancelled at once, and start the next.
         self._start_waiting()
 
-    async def _attempt(self, entry: _Entry) -> None:
+    async def _attempt(self, entry: Entry) -> None:
         task = entry.task
         scope = entry.scope = trio.CancelScope()
+        if entry.cancel_requested:
+            scope.cancel()
         if task.deadline is not None:
             left = task.created_at + task.deadline - time.time()
             scope.deadline = trio.current_time() + max(0.0, left)
@@ -436,7 +416,7 @@ class Tasks:
                 "attempts": task.attempts + 1,
                 "started_at": task.started_at or now,
             }
-            await self._keep(entry, task.model_copy(update=changes))
+            await self._save(entry, task.model_copy(update=changes))
             try:
                 handler = self._handlers.get(task.kind)
                 if handler is None:
@@ -445,6 +425,8 @@ class Tasks:
                     )
                 if self._before is not None:
                     await self._before(entry.task)
+                if not task.overtakes:
+                    await self._finish_rollbacks(entry)
                 await handler(TaskContext(self, entry))
                 return
             except Exception as exc:
@@ -469,7 +451,7 @@ class Tasks:
         if entry.task.state in ENDED:
             return
         with trio.CancelScope(shield=True):
-            await self._take_back(entry)
+            again &= await self._rollbacks.run(entry)
             if error is None:
                 await self._end_cancelled(entry)
             elif not again:
@@ -478,14 +460,14 @@ class Tasks:
             entry.scope = trio.CancelScope()
             with entry.scope:
                 await trio.sleep(RETRY_DELAY * 2 ** (entry.task.attempts - 1))
-            if entry.wanted:
+            if entry.cancel_requested:
                 await self._finish(entry, "cancelled", ())
 
-    async def _end_cancelled(self, entry: _Entry) -> None:
+    async def _end_cancelled(self, entry: Entry) -> None:
         """By its operator, or by its deadline. A stop of the node cancels the nursery, and never comes
         here: the task stays as it is, to be taken back at the next start."""
         task = entry.task
-        if entry.wanted:
+        if entry.cancel_requested:
             await self._finish(entry, "cancelled", ())
         else:
             error = {
@@ -496,50 +478,64 @@ class Tasks:
             }
             await self._finish(entry, "failed", (), error=error)
 
-    async def _drop_stale_undo(self, entry: _Entry) -> None:
-        """An ended task has released its VM. Its undo steps describe the VM as it was then: replayed
-        now, they could discard all that the guest has written since."""
-        task = entry.task
-        stale = [step.kind for step in task.undo if step.kind not in self._safe_later]
-        if stale:
-            log.warning(
-                "task %s (%s of %s): the rollback that failed (%s) is not repeated, because the VM may "
-                "have been used since; unused files may remain in its pool",
-                task.id,
-                task.kind,
-                task.subject,
-                ", ".join(stale),
-            )
-            safe = tuple(step for step in task.undo if step.kind in self._safe_later)
-            await self._keep(entry, task.model_copy(update={"undo": safe}))
+    # --- Rollbacks that failed -------------------------------------------------------------------
 
-    async def _take_back(self, entry: _Entry) -> None:
-        """Undo in reverse. What cannot be undone stays noted for the next start, see :meth:`undo`."""
-        while entry.task.undo:
-            step = entry.task.undo[-1]
-            handler = self._undoing.get(step.kind)
-            try:
-                if handler is not None:
-                    await handler(**step.arguments)
-            except Exception:
-                log.exception("task %s: cannot take back %s", entry.task.id, step.kind)
-                return
-            rest = entry.task.undo[:-1]
-            await self._keep(entry, entry.task.model_copy(update={"undo": rest}))
+    async def _finish_rollbacks(self, entry: Entry) -> None:
+        """Retry those on what the task of *entry* holds, latest first; it may owe one itself from before a
+        restart of the node. Raises VmConflictError: one fails again."""
+        task = entry.task
+        for other in reversed(list(self._entries.values())):
+            related = other is entry or not set(other.task.holds).isdisjoint(task.holds)
+            if other.task.rollback_error and related:
+                done = await self._rollbacks.run(other)
+                if not done and (other is entry or task.kind not in self._despite_rollback):
+                    raise blocked_by(other.task, task)
+
+    async def _retry_rollbacks(self) -> None:
+        """Their cause, such as an unmounted pool, may end while nobody submits a task."""
+        while True:
+            await trio.sleep(ROLLBACK_RETRY_SECONDS)
+            for entry in reversed(list(self._entries.values())):
+                task = entry.task
+                if (
+                    task.state in ENDED
+                    and task.rollback_error
+                    and not any(map(self.busy, task.holds))
+                ):
+                    await self._retry_rollback(entry)
+
+    async def _retry_rollback(self, entry: Entry) -> None:
+        holds = entry.task.holds
+        if self._nursery is None or not self._held.isdisjoint(holds):
+            return
+        self._held.update(holds)
+        entry.retrying_rollback = True
+        try:
+            with contextlib.suppress(NovaCronError):  # it stays pending, and shows on its VM
+                if self._before is not None:
+                    await self._before(entry.task)
+                await self._rollbacks.run(entry)
+        finally:
+            entry.retrying_rollback = False
+            self._held.difference_update(holds)
+        self._start_waiting()
 
     # --- Keeping ---------------------------------------------------------------------------------
 
     def _put(self, task: Task) -> Put:
         return Put("task", task.id, None, task.model_dump_json())
 
-    async def _keep(self, entry: _Entry, task: Task, changes: Iterable[Change] = ()) -> None:
-        await self._records.apply(*changes, self._put(task))
+    async def _save(self, entry: Entry, task: Task, changes: Iterable[Change] = ()) -> None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # Once a commit is stored, a cancellation must not make the task roll back.
+        with trio.CancelScope(shield=True):
+            await self._records.apply(*changes, self._put(task))
         entry.task = task
-        self._tell(entry)
+        self._publish(entry)
 
     async def _finish(
         self,
-        entry: _Entry,
+        entry: Entry,
         state: str,
         changes: Iterable[Change],
         *,
@@ -554,43 +550,37 @@ class Tasks:
         }
         if state == "done":
             ended["undo"] = ()
-        await self._keep(entry, entry.task.model_copy(update=ended), [*changes, *self._forgotten()])
+        await self._save(entry, entry.task.model_copy(update=ended), [*changes, *self._forgotten()])
         if error is not None:
             log.warning("%s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"])
         entry.trace.end(entry.task)
 
     def _forgotten(self) -> Sequence[Change]:
         """The oldest ended tasks, past those that are kept."""
-        ended = [entry.task.id for entry in self._entries.values() if entry.task.state in ENDED]
+        tasks = (entry.task for entry in self._entries.values())
+        ended = [task.id for task in tasks if task.state in ENDED and not task.undo]
         surplus = ended[: max(0, len(ended) - self._settings.keep_tasks + 1)]
         for id in surplus:
             del self._entries[id]
         return [Remove("task", id) for id in surplus]
 
-    def _advance(self, entry: _Entry, progress: Progress) -> None:
+    def _advance(self, entry: Entry, progress: Progress) -> None:
         entry.progress = progress
         entry.trace.step(progress.text)
         now = trio.current_time()
         if now - entry.shown >= PROGRESS_INTERVAL or progress.done == progress.total:
             entry.shown = now
-            self._tell(entry)
+            self._publish(entry)
 
-    def _tell(self, entry: _Entry) -> None:
+    def _publish(self, entry: Entry) -> None:
         entry.version += 1
         entry.changed.set()
         entry.changed = trio.Event()
         task = entry.task
         self._events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
 
-    def _find(self, reference: str) -> _Entry:
+    def _find(self, reference: str) -> Entry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
-
-
-def _view(entry: _Entry) -> JsonObject:
-    return entry.task.view() | {
-        "version": entry.version,
-        "progress": entry.progress._asdict(),
-    }
 
 
 def _error(exc: NovaCronError) -> dict[str, str]:

@@ -190,7 +190,7 @@ async def test_old_tasks_are_forgotten(tmp_path):
 
 
 @pytest.mark.parametrize("safe_later", [False, True])
-async def test_a_failed_rollback_is_repeated_at_the_next_start_only_if_that_is_safe(
+async def test_a_failed_rollback_of_an_earlier_release_is_repeated_only_if_that_is_safe(
     tmp_path, safe_later
 ):
     async def fail(*_, **__):
@@ -200,7 +200,9 @@ async def test_a_failed_rollback_is_repeated_at_the_next_start_only_if_that_is_s
         tasks.undo("remove", fail)
         tasks.handle("make", making(tmp_path, fail))
         task = await tasks.submit("make", "web", {"name": "disk"})
-        assert (await tasks.ended(task.id)).undo
+        failed = await tasks.ended(task.id)
+        stored = failed.model_dump_json(exclude={"rollback_error"})
+        await tasks.records.apply(Put("task", task.id, None, stored))
 
     def prepare(tasks):
         tasks.undo(

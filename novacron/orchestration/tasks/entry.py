@@ -1,0 +1,43 @@
+"""A task in memory: its stored record, and what only this run of the node knows of it."""
+
+from __future__ import annotations
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.tasks.progress import Pace, Progress
+from novacron.orchestration.tasks.record import Task
+from novacron.orchestration.tasks.trace import TaskTrace
+
+
+class Entry:
+    __slots__ = (
+        "cancel_requested",
+        "changed",
+        "pace",
+        "progress",
+        "retrying_rollback",
+        "rollback_lock",
+        "scope",
+        "shown",
+        "task",
+        "trace",
+        "version",
+    )
+
+    def __init__(self, task: Task) -> None:
+        self.task = task
+        self.trace = TaskTrace(task)
+        self.version = 1
+        self.progress = Progress()
+        self.pace = Pace()
+        self.shown = 0.0
+        self.changed = trio.Event()
+        self.scope: trio.CancelScope | None = None
+        self.cancel_requested = False
+        self.rollback_lock = trio.Lock()
+        self.retrying_rollback = False
+        """Whether the ended task holds its resources again, to finish its rollback."""
+
+    def view(self) -> JsonObject:
+        return self.task.view() | {"version": self.version, "progress": self.progress._asdict()}

@@ -1,0 +1,103 @@
+"""Runs the undo steps of tasks that failed, were cancelled or were interrupted."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.tasks.entry import Entry
+from novacron.orchestration.tasks.record import Task
+from novacron.vm.errors import VmConflictError
+
+log = logging.getLogger("novacron.tasks")
+
+UndoHandler = Callable[..., Awaitable[None]]
+
+
+class Rollbacks:
+    """Args:
+    save: Stores a new version of an entry's task.
+    """
+
+    def __init__(self, save: Callable[[Entry, Task], Awaitable[None]]) -> None:
+        self._save = save
+        self._handlers: dict[str, UndoHandler] = {}
+        self._safe_later: set[str] = set()
+
+    def register(self, kind: str, handler: UndoHandler, *, safe_later: bool) -> None:
+        self._handlers[kind] = handler
+        if safe_later:
+            self._safe_later.add(kind)
+
+    async def run(self, entry: Entry) -> bool:
+        """Undo in reverse order. False: a step failed; it stays stored, with the reason."""
+        async with entry.rollback_lock:
+            while entry.task.undo:
+                if error := await self._undo_last_step(entry.task):
+                    if error != entry.task.rollback_error:
+                        await self._update(entry, rollback_error=error)
+                    return False
+                rest = entry.task.undo[:-1]
+                error = entry.task.rollback_error if rest else ""
+                await self._update(entry, undo=rest, rollback_error=error)
+            return True
+
+    async def abandon(self, entry: Entry) -> None:
+        """Give up a rollback that keeps failing, at an operator's request."""
+        async with entry.rollback_lock:
+            await self._update(entry, undo=(), rollback_error="")
+        log.warning(
+            "the rollback of %s was abandoned; `novacron pool check` names what it left",
+            _label(entry.task),
+        )
+
+    async def drop_stale_steps(self, entry: Entry) -> None:
+        """For an ended task. Release ca96932b left failed undo steps without a reason, let later tasks
+        pass and reused file names: replayed now, such a step could discard a guest's writes."""
+        task = entry.task
+        stale = [step.kind for step in task.undo if step.kind not in self._safe_later]
+        if stale and not task.rollback_error:
+            log.warning(
+                "the failed rollback of %s (%s) is not repeated, because the VM may have been used "
+                "since; `novacron pool check` names what it left",
+                _label(task),
+                ", ".join(stale),
+            )
+            safe = tuple(step for step in task.undo if step.kind in self._safe_later)
+            await self._update(entry, undo=safe)
+
+    async def _undo_last_step(self, task: Task) -> str:
+        """Why it failed; empty: it did not. Each reason is logged once, however often it is retried."""
+        step = task.undo[-1]
+        try:
+            if handler := self._handlers.get(step.kind):
+                await handler(**step.arguments)
+        except Exception as exc:
+            expected = isinstance(exc, NovaCronError)
+            error = str(exc) if expected else f"{type(exc).__name__}: {exc}"
+            if error != task.rollback_error:
+                log.error("cannot roll back %s: %s", _label(task), error, exc_info=not expected)
+            return error
+        return ""
+
+    async def _update(self, entry: Entry, **changes: object) -> None:
+        await self._save(entry, entry.task.model_copy(update=changes))
+
+
+def describe_pending(task: Task) -> str:
+    """The rollback that *task* still owes, as its VM shows it."""
+    return f"{_label(task)} is not rolled back yet: {task.rollback_error}"
+
+
+def blocked_by(pending: Task, task: Task) -> VmConflictError:
+    return VmConflictError(
+        f"cannot run {task.kind} of {task.subject} now",
+        why=describe_pending(pending),
+        remedy="fix that cause, and the rollback finishes by itself; or abandon it: "
+        f"novacron task cancel {pending.id[:8]}",
+    )
+
+
+def _label(task: Task) -> str:
+    return f"task {task.id[:8]} ({task.kind} of {task.subject})"
