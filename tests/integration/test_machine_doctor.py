@@ -44,6 +44,7 @@ def test_a_node_checks_itself_and_another(tmp_path: Path) -> None:
         name, found = findings(first, "--node", "second")
         assert name == "second"
         assert (found["vm"], found["peers"], found["pool gone"]) == ("", "", "pool.missing")
+        assert "absent" in second.run("pool", "list").split()
         assert found["quorum"] == "quorum.too_few_voters"
         assert not [code for code in found.values() if code.startswith("check.")]
         assert second.ask("vms")["vms"] == []

@@ -64,8 +64,8 @@ def list_pools(args: argparse.Namespace) -> int:
     rows = [
         [
             pool["name"],
-            size(pool["size_bytes"]),
-            size(pool["free_bytes"]),
+            None if pool["size_bytes"] is None else size(pool["size_bytes"]),
+            None if pool["free_bytes"] is None else size(pool["free_bytes"]),
             pool["shared"],
             pool.get("state"),
             pool["path"],

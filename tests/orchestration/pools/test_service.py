@@ -7,6 +7,7 @@ import pytest
 
 from novacron.orchestration.requests import ImportImage, OfVm
 from novacron.vm.errors import VmConflictError
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from tests.orchestration.hosts import bring, create, failure
 from tests.vm.disk_files import raw_disk
@@ -33,6 +34,18 @@ async def test_check_names_what_is_orphaned_missing_or_broken(host):
         assert await kinds(parts, repair=True) == [("broken", False)]
         disk.unlink()
         assert await kinds(parts) == [("missing", False)]
+
+
+async def test_repair_finishes_a_pending_merge(host):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False)
+        [disk] = vm.disks
+        overlay = disk.file.replace(".qcow2", "_top.qcow2")
+        await driver_for(parts.pools, "local").create_overlay(overlay, disk.file)
+        await parts.inventory.update(vm.id, disks=(disk.model_copy(update={"file": overlay}),))
+        assert await kinds(parts) == [("unmerged", False)]
+        assert await kinds(parts, repair=True) == [("unmerged", True)]
+        assert await kinds(parts) == []
 
 
 async def test_an_absent_pool_refuses_deletions_until_it_is_accepted(host, tmp_path):

@@ -270,8 +270,8 @@ class Pool(Answer):
     shared: bool = Field(description="Whether all nodes mount it.")
     state: str = Field(description="available; absent: not mounted; new: empty and never used.")
     id: str | None = Field(description="The identity that the node expects in it.")
-    size_bytes: int
-    free_bytes: int
+    size_bytes: int = Field(description="Null while it is absent.")
+    free_bytes: int = Field(description="Null while it is absent.")
     why: str = Field(description="Why it cannot be used; else empty.")
 
 
