@@ -81,6 +81,7 @@ class Endpoint:
       url: or a reference to one.
       key: of the configuration; *authorization* is the reference in KEY_authorization.
       path: appended unless the URL ends with it.
+      retries: whether a delivery that got this HTTP status may be repeated.
     """
 
     def __init__(
@@ -90,7 +91,9 @@ class Endpoint:
         authorization: str | None,
         ca_certificate: str | None,
         path: str = "",
+        retries: Callable[[int], bool] = lambda status: status not in (400, 413, 422),
     ) -> None:
+        self._retries = retries
         self._url = url
         self._key = key
         self._authorization = authorization
@@ -123,10 +126,10 @@ class Endpoint:
             with connection.getresponse() as answer:
                 answer.read(MAX_ANSWER_BYTES)
         why = f"it answers {answer.status} {http.client.responses.get(answer.status, '')}"
+        error = DeliveryError if self._retries(answer.status) else RejectedError
         if answer.status in (401, 403):
-            raise DeliveryError(what, why=why, remedy="check the credentials", key=login_key)
+            raise error(what, why=why, remedy="check the credentials", key=login_key)
         if answer.status >= 300:
-            error = RejectedError if answer.status in (400, 413, 422) else DeliveryError
             raise error(what, why=why, remedy="check the URL, and that server's log", key=key)
 
     def _connection(self, scheme: str, host: str) -> http.client.HTTPConnection:

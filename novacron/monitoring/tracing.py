@@ -24,6 +24,8 @@ log = logging.getLogger("novacron.tracing")
 INTERVAL = 1.0
 """Seconds between two deliveries; doubled up to :data:`LONGEST_PAUSE` while they fail."""
 LONGEST_PAUSE = 30.0
+RETRYABLE = (429, 502, 503, 504)
+"""The only HTTP statuses after which OTLP allows a retry."""
 BATCH = 512
 MAX_TEXT = 512
 """Characters of a name or an attribute."""
@@ -47,6 +49,7 @@ class Exporter:
             tracing.endpoint_authorization,
             settings.ca_certificate,
             "/v1/traces",
+            retries=lambda status: status in RETRYABLE,
         )
         self._resource = {
             "service.name": "novacron",

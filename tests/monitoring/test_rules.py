@@ -79,6 +79,10 @@ OWN = (
     "novacron_pool_free_bytes and on (job) up <= 0",
     "novacron_vm_down > 0 or ignoring (vm) up == 0 or process_open_fds > 10",
     "novacron_pool_free_bytes < on (instance) process_open_fds",
+    'novacron_http_requests_total{status=~"5[[:digit:]]3"} > 0',
+    "novacron_node_state / on (component) novacron_component_retries_total or up == 0",
+    # In trouble the first series is 0 / 0, and the second 1.
+    "max((novacron_node_state - 1) / (novacron_node_state - 1)) == 1 and on () up == 0",
 )
 
 

@@ -62,10 +62,10 @@ async def test_spans_wait_for_a_collector_that_is_away_unless_it_rejects_them(en
     with Inbox() as inbox:
         settings = MonitoringSettings(tracing={"endpoint": f"{inbox.url}/v1/traces/"})
         exporter = Exporter(settings, IdentityStandIn(), ended, outcomes)
-        for inbox.status in (503, 200, 400):
+        for inbox.status in (503, 200, 400, 401, 404, 500):
             spans.begin("more").end()
             await exporter.flush()
-    assert outcomes.values == {("sent",): BATCH + 3, ("dropped",): 1}
+    assert outcomes.values == {("sent",): BATCH + 3, ("dropped",): 4}
     assert len(inbox.spans) == BATCH + 3
     _, first = inbox.spans[0]
     assert attributes(first) == {"novacron.size": 1, "novacron.share": 0.5, "novacron.whole": True}

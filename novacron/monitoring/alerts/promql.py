@@ -76,10 +76,31 @@ def _divide(left: float, right: float) -> float:
     return left / right if right else left * math.inf
 
 
+def _without_nan(values: list[float]) -> list[float]:
+    """For min and max, which are NaN only if all values are."""
+    return [value for value in values if not math.isnan(value)] or values
+
+
+_POSIX_CLASSES = {
+    "alnum": "0-9A-Za-z",
+    "alpha": "A-Za-z",
+    "ascii": r"\x00-\x7f",
+    "blank": r"\t ",
+    "cntrl": r"\x00-\x1f\x7f",
+    "digit": "0-9",
+    "graph": "!-~",
+    "lower": "a-z",
+    "print": " -~",
+    "punct": r"!-/:-@\[-`{-~",
+    "space": r"\t-\r ",
+    "upper": "A-Z",
+    "word": "0-9A-Za-z_",
+    "xdigit": "0-9A-Fa-f",
+}
 _AGGREGATES: dict[str, Callable[[list[float]], float]] = {
     "sum": sum,
-    "min": min,
-    "max": max,
+    "min": lambda values: min(_without_nan(values)),
+    "max": lambda values: max(_without_nan(values)),
     "count": len,
     "avg": lambda values: sum(values) / len(values),
 }
@@ -224,14 +245,28 @@ def _of_values(
     elif not isinstance(right, dict):
         pairs = {labels: (value, right) for labels, value in left.items()}
     else:
-        ours, theirs = ({key(labels): side[labels] for labels in side} for side in (left, right))
-        if len(ours) < len(left) or len(theirs) < len(right):
-            raise ValueError(f"several series on one side of {name} match the same labels")
-        pairs = {labels: (ours[labels], theirs[labels]) for labels in ours if labels in theirs}
+        pairs = _matched(name, left, right, key)
     if name in _ARITHMETIC:
         return {labels: _ARITHMETIC[name](*pair) for labels, pair in pairs.items()}
     kept = 0 if isinstance(left, dict) else 1
     return {labels: pair[kept] for labels, pair in pairs.items() if _COMPARISONS[name](*pair)}
+
+
+def _matched(
+    name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]
+) -> dict[Labels, tuple[float, float]]:
+    """As in Prometheus, duplicates on the left are an error only if several reach the result."""
+    theirs = {key(labels): value for labels, value in right.items()}
+    if left and len(theirs) < len(right):
+        raise ValueError(f"several series on the right of {name} match the same labels")
+    pairs: dict[Labels, tuple[float, float]] = {}
+    for labels, value in left.items():
+        other = theirs.get(key(labels))
+        if other is not None and (name in _ARITHMETIC or _COMPARISONS[name](value, other)):
+            if key(labels) in pairs:
+                raise ValueError(f"several series on the left of {name} match the same labels")
+            pairs[key(labels)] = (value, other)
+    return pairs
 
 
 def _projection(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
@@ -243,10 +278,21 @@ def _matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
     literal = matcher.op in (kinds.Equal, kinds.NotEqual)
     wanted = matcher.op in (kinds.Equal, kinds.Re)
     try:
-        pattern = re.compile(re.escape(matcher.value) if literal else matcher.value)
-    except re.error:
+        pattern = re.compile(
+            re.escape(matcher.value) if literal else _from_re2(matcher.value), re.ASCII
+        )
+    except (re.error, KeyError):
         raise _unsupported(str(matcher)) from None
     return lambda labels: bool(pattern.fullmatch(dict(labels).get(name, ""))) == wanted
+
+
+def _from_re2(pattern: str) -> str:
+    """Spell out the POSIX classes within brackets, which Python lacks. Raises KeyError: it is negated."""
+
+    def spell(brackets: re.Match[str]) -> str:
+        return re.sub(r"(?<=.)\[:(\^?\w+):\]", lambda name: _POSIX_CLASSES[name[1]], brackets[0])
+
+    return re.sub(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*+\]", spell, pattern)
 
 
 def _unsupported(what: str) -> ValueError:
