@@ -104,6 +104,12 @@ class ClearTextError(ApiError, InvalidError):
     code = "api.clear_text"
 
 
+class UnsupportedEncodingError(ApiError, InvalidError):
+    """A gRPC message is compressed by neither gzip nor deflate."""
+
+    code = "api.encoding"
+
+
 class StreamInvalidError(ApiError, InvalidError):
     """A stream that is not opened, or not used, as it is meant."""
 

@@ -360,6 +360,13 @@ async def test_a_client_that_is_dead_is_let_go_and_a_slow_one_is_not(
             f"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
             f"Authorization: Bearer {await node.token(Role.OPERATOR)}\r\n\r\n"
         )
+        async with await trio.open_tcp_stream(host, int(port)) as old:
+            await old.send_all(
+                head.replace("Version: 13", "Version: 8")
+                .replace("/vms/web/console", "/events")
+                .encode()
+            )
+            assert b"\r\nsec-websocket-version: 13\r\n" in (await old.receive_some()).lower()
         async with await trio.open_tcp_stream(host, int(port)) as deaf:
             await deaf.send_all(head.encode())
             assert (await deaf.receive_some()).startswith(b"HTTP/1.1 101 ")

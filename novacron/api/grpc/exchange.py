@@ -16,7 +16,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from novacron import observe
-from novacron.api.errors import BodyTooLargeError, InvalidRequestError
+from novacron.api.errors import BodyTooLargeError, InvalidRequestError, UnsupportedEncodingError
 from novacron.api.grpc.messages import decode, encode
 from novacron.api.rest.call import Disconnected
 from novacron.api.rest.problems import problem_of
@@ -41,6 +41,7 @@ class Code(IntEnum):
 
 CODES: dict[int | str, Code] = {
     "api.deadline": Code.DEADLINE_EXCEEDED,
+    "api.encoding": Code.UNIMPLEMENTED,
     "api.no_route": Code.UNIMPLEMENTED,
     401: Code.UNAUTHENTICATED,
     403: Code.PERMISSION_DENIED,
@@ -138,6 +139,16 @@ class Exchange:
         return data
 
     def _unpacked(self, data: bytes, limit: int, key: str) -> bytes:
+        if find_header(self._asked, b"grpc-encoding") not in (
+            None,
+            b"identity",
+            b"gzip",
+            b"deflate",
+        ):
+            self._trailers[b"grpc-accept-encoding"] = b"identity,deflate,gzip"
+            raise UnsupportedEncodingError(
+                "unsupported grpc-encoding", remedy="compress with gzip or deflate, or not at all"
+            )
         unpacker = zlib.decompressobj(32 + zlib.MAX_WBITS)  # Takes the heads of both formats.
         try:
             data = unpacker.decompress(data, limit + 1)

@@ -10,6 +10,7 @@ from novacron.api.errors import (
     InvalidRequestError,
     MethodError,
     SlowBodyError,
+    StreamInvalidError,
     UnauthenticatedError,
     UpgradeRequiredError,
 )
@@ -89,6 +90,8 @@ def problem_of(error: NovaCronError) -> Problem:
         headers.append((b"allow", error.allowed.encode()))
     elif isinstance(error, UpgradeRequiredError):
         headers.append((b"upgrade", b"websocket"))
+    elif isinstance(error, StreamInvalidError):
+        headers.append((b"sec-websocket-version", b"13"))  # RFC 6455, 4.4
     elif status == 503:
         headers.append((b"retry-after", b"%d" % RETRY_AFTER))
     members: dict[str, Any] = {

@@ -1,0 +1,26 @@
+"""What no gRPC client library sends."""
+
+import pytest
+import trio
+
+from novacron.api.errors import UnsupportedEncodingError
+from novacron.api.grpc.exchange import Exchange
+
+
+async def test_an_unknown_compression_is_unimplemented_and_the_known_ones_are_named():
+    sent = []
+
+    async def receive():
+        return {"type": "http.request", "body": b"\1\0\0\0\1x", "more_body": False}
+
+    async def send(message):
+        sent.append(message)
+
+    scope = {"headers": [(b"grpc-encoding", b"snappy")], "state": {"wanted": trio.CancelScope()}}
+    exchange = Exchange(None, scope, receive, send)
+    with pytest.raises(UnsupportedEncodingError) as raised:
+        await exchange.receive(100)
+    exchange.fail(raised.value)
+    await exchange.finish(changes=False)
+    headers = dict(sent[0]["headers"])
+    assert (headers[b"grpc-status"], b"gzip" in headers[b"grpc-accept-encoding"]) == (b"12", True)
