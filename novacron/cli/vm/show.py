@@ -93,6 +93,11 @@ def _listed(answer: Mapping[str, Any]) -> str:
         # Of those on a node that does not answer the line about the node says enough.
         if vm["why"] and vm["state"] != "unknown"
     ]
+    notes += [
+        f"{cell(vm['name'])}: {cell(vm['pending_rollback'])}"
+        for vm in vms
+        if vm.get("pending_rollback")
+    ]
     missing = {node["name"] for node in nodes if node["status"] != "up"}
     notes += [
         f"{cell(vm['name'])} was taken over from {cell(vm['taken_from'])}, which is lost"

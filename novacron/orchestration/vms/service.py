@@ -16,6 +16,7 @@ from novacron.orchestration.requests import (
     OfVm,
 )
 from novacron.orchestration.tasks.queue import Task, Tasks
+from novacron.orchestration.tasks.rollback import describe_pending
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.blueprint import describe, edited, needs_restart
 from novacron.orchestration.vms.clones import Clones
@@ -144,8 +145,10 @@ class Machines:
         }
 
     def _in_cluster(self, machine: Vm) -> JsonObject:
+        pending = self._tasks.pending_rollback(machine.id)
         return {
             **self._node,
+            "pending_rollback": describe_pending(pending) if pending else "",
             "exposed": self._fence.exposed(machine),
             "replica": self._fence.replica(machine),
         }

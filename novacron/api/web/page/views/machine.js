@@ -140,7 +140,12 @@ export default (id, asked) => {
     },
     render: ([vm, usage]) => [
       heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], actions(vm)),
-      [vm.why, vm.exposed, vm.restart_needed && "Some changes wait for the next start."].map(
+      [
+        vm.why,
+        vm.exposed,
+        vm.pending_rollback,
+        vm.restart_needed && "Some changes wait for the next start.",
+      ].map(
         (text) => text && warning(text),
       ),
       h("nav", { class: "tabs", "aria-label": "Machine" }, Object.keys(TABS).map(tabLink)),
