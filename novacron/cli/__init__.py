@@ -60,6 +60,7 @@ COMMANDS = {
     "task": "node.task",
     "pool": "storage.pool",
     "replica": "storage.replica",
+    "trash": "storage.trash",
     "node": "cluster.capacity",
     "rebalance": "cluster.rebalance",
     "events": "node.events",
@@ -82,6 +83,7 @@ DEFAULT_ACTIONS = {
     "pool": "list",
     "ml": "list",
     "replica": "list",
+    "trash": "list",
     "node": "capacity",
     "cluster": "status",
 }

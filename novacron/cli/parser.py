@@ -20,7 +20,7 @@ WATCHED = {
     **dict.fromkeys(("links", "ml list", "ml show", "alerts list"), ""),
     **dict.fromkeys(("vm list", "vm show", "vm snapshots", "replica list", "node capacity"), "vm"),
     **dict.fromkeys(("image list", "image show", "pool list"), "image"),
-    "task list": "task",
+    **dict.fromkeys(("task list", "trash list"), "task"),
     "nodes": "node",
 }
 """The commands that take ``--watch``, and the kind of event that has each look again at once."""

@@ -15,6 +15,7 @@ from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import seconds, size
 from novacron.cli.output.progress_bar import Advance
 from novacron.cli.output.tables import as_json, cell
+from novacron.cli.times import clock
 from novacron.errors import ApiError, UnavailableError
 
 Task = Mapping[str, Any]
@@ -120,6 +121,23 @@ class Work:
 
     def __exit__(self, *exc: object) -> None:
         self.advance.close()
+
+
+def with_notes(line: str, task: Task) -> str:
+    """*line* about a task that is done, and what its result says of the trash or warns of."""
+    result = task.get("result") or {}
+    lines = [line]
+    if removed := result.get("removed_disks"):
+        lines.append(f"disks that are no longer attached: {cell(', '.join(removed))}")
+    lines += [
+        f"in the trash until {clock(entry['expires_at'])}: "
+        f"{cell(', '.join(entry['disks']) or 'UEFI variables')} as before the {entry['reason']}; "
+        f"`novacron trash restore {entry['id'][:SHORT_ID]}` brings that back"
+        for entry in result.get("trash", ())
+    ]
+    if warning := result.get("warning"):
+        lines.append(cell(warning))
+    return "\n".join(lines)
 
 
 def words(task: Task) -> str:

@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.vms.images import Images
     from novacron.orchestration.vms.lifetimes import Learner
     from novacron.orchestration.vms.service import Machines
+    from novacron.orchestration.vms.trash.service import Trash
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -78,6 +79,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     machines: Machines
     images: Images
+    trash: Trash
     pool_service: PoolService
     tasks: Tasks
     learner: Learner
@@ -153,7 +155,7 @@ class Orchestration(Announcer, ObservableComponent):
         self.machines, self.images = parts.machines, parts.images
         self.pool_service = parts.pool_service
         self.tasks, self.events = parts.tasks, parts.events
-        self.usage = parts.usage
+        self.usage, self.trash = parts.usage, parts.trash
         await self.failover.open()
         with contained("remove what the doctor left behind"):
             await self.doctor.remove_leftovers()
@@ -171,6 +173,7 @@ class Orchestration(Announcer, ObservableComponent):
                 ("sample usage", parts.usage.run),
                 ("update the metrics of VMs and pools", parts.troubles.run),
                 ("clean up after exports", parts.exports.sweep),
+                ("expire the trash", parts.trash.run),
                 ("index images", parts.indexer.run),
                 ("retry postponed merges", parts.layers.retry_merges),
                 ("watch the other nodes", self.neighbours.run),

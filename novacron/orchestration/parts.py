@@ -43,8 +43,11 @@ from novacron.orchestration.vms.lifetimes import Learner
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import PowerCommands
 from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.restores import Restores
 from novacron.orchestration.vms.service import Machines
 from novacron.orchestration.vms.snapshots import Snapshots
+from novacron.orchestration.vms.trash.revival import Revival
+from novacron.orchestration.vms.trash.service import Trash
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
@@ -66,9 +69,14 @@ class Parts:
         self.events = Events()
         self.inventory = Inventory(self.records, self.events.publish)
         self.tasks = Tasks(self.records, self.events, settings)
-        self.pools = Pools(vm_settings, data, NodeEvidence(self.inventory, self.tasks, peers))
+        self.pools = Pools(
+            vm_settings,
+            data,
+            NodeEvidence(self.inventory, self.tasks, peers),
+            trash_entries=self._trash_entries_in,
+        )
         self.pool_sharing = PoolSharing(self.pools, peers)
-        self.trash_store = TrashStore(
+        self.trash_store: TrashStore = TrashStore(
             self.records, self.inventory, self.pools, settings.trash_retention
         )
         self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes, ml)
@@ -95,11 +103,11 @@ class Parts:
             self.hypervisor,
             self.power,
             self.tasks,
-            vm_settings.bridges,
             self.admission,
+            self.trash_store,
         )
         self.layers = Layers(self.inventory, self.pools, self.hypervisor, self.power, self.tasks)
-        self.snapshots = Snapshots(
+        restores = Restores(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -107,8 +115,41 @@ class Parts:
             self.admission,
             self.tasks,
             self.layers,
+            self.trash_store,
         )
-        self.disks = Disks(self.inventory, self.pools, self.hypervisor, self.tasks, self.layers)
+        self.snapshots = Snapshots(
+            self.inventory,
+            self.pools,
+            self.hypervisor,
+            self.power,
+            self.tasks,
+            self.layers,
+            restores,
+        )
+        self.disks = Disks(
+            self.inventory,
+            self.pools,
+            self.hypervisor,
+            self.admission,
+            self.tasks,
+            self.layers,
+            restores,
+            self.trash_store,
+        )
+        self.trash = Trash(
+            self.records,
+            self.inventory,
+            self.pools,
+            self.tasks,
+            self.trash_store,
+            self.snapshots,
+            restores,
+            self.disks,
+            Revival(
+                self.inventory, self.pools, self.admission, self.tasks, restores, self.trash_store
+            ),
+            node_name,
+        )
         self.clones = Clones(
             self.inventory,
             self.pools,
@@ -199,6 +240,9 @@ class Parts:
 
     def _running(self) -> Sequence[Vm]:
         return self.power.running()
+
+    def _trash_entries_in(self, pool: str) -> int:
+        return self.trash_store.count_in(pool)
 
     def _other_image_users(self, image: Image) -> list[str]:
         running = self.power.running()

@@ -198,6 +198,19 @@ class CloneReplica(OfReplica):
     name: Name = Field(description="The new machine's name.")
 
 
+class OfTrashEntry(Request):
+    entry: Reference = Field(
+        description="The entry's id, or the first four or more characters of it."
+    )
+
+
+class RestoreTrashEntry(OfTrashEntry):
+    name: Name | None = Field(
+        None,
+        description="For an entry whose VM is gone, the new VM's name; for a disk, the disk's.",
+    )
+
+
 class AddDisk(OfVm):
     name: Name = Field(description="The disk's name, which the guest sees as its serial number.")
     size_bytes: Bytes = Field(description="Its size, in bytes.")
@@ -208,7 +221,11 @@ class AddDisk(OfVm):
 
 class ResizeDisk(OfVm):
     disk: Reference = Field(description="The disk's name.")
-    size_bytes: Bytes = Field(description="Its new size, in bytes; larger than now.")
+    size_bytes: Bytes | None = Field(None, description="Its new size, in bytes; larger than now.")
+    grow_bytes: Bytes | None = Field(
+        None,
+        description="Instead: how many bytes to add to the size that it has when the task runs.",
+    )
 
 
 class RemoveDisk(OfVm):

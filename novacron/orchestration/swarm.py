@@ -68,7 +68,7 @@ class Swarm:
             mode,
         )
         self.neighbours = Neighbours(own, peers, self._report)
-        self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks)
+        self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks, parts.trash)
         fetcher = ImageFetcher(
             parts.inventory, parts.pools, parts.images, parts.tasks, self.neighbours, peers
         )

@@ -145,7 +145,7 @@ class InCluster:
         self.peers = line
         self.host = HostStandIn(line)
         self.neighbours = Neighbours(Node(line.name, line.name), line, self.tell)
-        self.forwarder = Forwarder(line, self.neighbours, self.machines, self.tasks)
+        self.forwarder = Forwarder(line, self.neighbours, self.machines, self.tasks, self.trash)
         self.scheduler = PlacingStandIn(self)
         self.rebalancer = RebalancingStandIn()
         self.learner = LearningStandIn()

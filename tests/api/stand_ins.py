@@ -347,6 +347,20 @@ class ReplicasStandIn:
         return {"deleted": reference}
 
 
+class TrashStandIn:
+    def has(self, reference: str) -> bool:
+        return True
+
+    async def list(self) -> dict[str, Any]:
+        return {"entries": []}
+
+    async def restore(self, request: Any, caller: str) -> Any:
+        return SimpleNamespace(id=TASK_ID)
+
+    async def purge(self, request: Any, caller: str) -> Any:
+        return SimpleNamespace(id=TASK_ID)
+
+
 class ImagesStandIn:
     def __init__(self, told: list[tuple[Any, ...]]) -> None:
         self._told = told
@@ -415,6 +429,7 @@ class OrchestrationStandIn(InCluster):
         self.doctor = DoctorStandIn()
         self.pool_service = PoolsStandIn()
         self.replicas = ReplicasStandIn()
+        self.trash = TrashStandIn()
         self.images = ImagesStandIn(self.told)
         self.tasks = TasksStandIn()
         self.events = Events()

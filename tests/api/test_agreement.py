@@ -20,6 +20,7 @@ from tests.api.routes import OPERATIONS, described
 NAMES = {
     "vm": "web",
     "replica": "db",
+    "entry": "3f2a9c1e",
     "image": "debian-12",
     "task": "c0ffee",
     "wait": 0,

@@ -30,6 +30,7 @@ from novacron.api.operations.status import Status
 from novacron.api.operations.tasks import Tasks
 from novacron.api.operations.tokens import Tokens
 from novacron.api.operations.transfers import Transfers
+from novacron.api.operations.trash import Trash
 from novacron.api.operations.trust import Trust
 from novacron.api.operations.vms import Vms
 
@@ -47,6 +48,7 @@ _GROUPS = (
     Vms,
     Images,
     Replicas,
+    Trash,
     Tasks,
     Node,
     Cluster,

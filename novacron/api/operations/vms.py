@@ -76,7 +76,7 @@ class Vms(Group):
 
     @operation("vm.restore", "POST /vms/{vm}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreSnapshot) -> JsonObject:
-        """Return a machine to a snapshot. What was written since is lost."""
+        """Return a VM to a snapshot. What was written since goes to the trash; see the result's `trash`."""
         return self._started(await self._orchestration.machines.restore(request, str(caller)))
 
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
@@ -117,7 +117,7 @@ class Vms(Group):
 
     @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
     async def remove_disk(self, caller: Caller, request: requests.RemoveDisk) -> JsonObject:
-        """Take a disk away from a machine, and delete it."""
+        """Take a disk from a VM. Its content goes to the trash; see the result's `trash`."""
         return self._started(await self._orchestration.machines.remove_disk(request, str(caller)))
 
     @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")

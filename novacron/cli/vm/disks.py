@@ -13,11 +13,11 @@ from novacron.cli.actions import (
     add_task_options,
     part,
 )
-from novacron.cli.client import NodeClient
+from novacron.cli.client import NodeClient, NodeRefusedError
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import Work
+from novacron.cli.task_progress import Work, with_notes
 from novacron.cli.vm.arguments import name
 
 
@@ -74,9 +74,9 @@ def register(actions: Subparsers) -> None:
         disk,
         "remove",
         remove_disk,
-        "remove a disk with its content",
-        "Remove a disk with its content.",
-        [("novacron vm disk remove web data", "gone for good")],
+        "remove a disk",
+        "Remove a disk. Its content goes to the trash; `novacron trash purge` frees the space at once.",
+        [("novacron vm disk remove web data", "`novacron trash restore` attaches it again")],
     )
     _add_names(remove, new=False)
     add_shared_options(disk)
@@ -112,8 +112,16 @@ def resize_disk(args: argparse.Namespace) -> int:
     more, wanted = args.size
 
     def start(client: NodeClient) -> Any:
-        total = wanted + (_size_now(client, args) if more else 0)
-        return client.patch(f"vms/{part(args.name)}/disks/{part(args.disk)}", {"size_bytes": total})
+        path = f"vms/{part(args.name)}/disks/{part(args.disk)}"
+        if not more:
+            return client.patch(path, {"size_bytes": wanted})
+        try:
+            return client.patch(path, {"grow_bytes": wanted})
+        except NodeRefusedError as refusal:
+            if "grow_bytes" not in str(refusal):
+                raise
+            # An older node takes only the new size.
+            return client.patch(path, {"size_bytes": wanted + _size_now(client, args)})
 
     with Work(args) as work:
         return work.carry_out(
@@ -139,5 +147,7 @@ def remove_disk(args: argparse.Namespace) -> int:
     with Work(args) as work:
         return work.carry_out(
             [lambda client: client.delete(path)],
-            lambda task: f"{cell(task['subject'])} has no disk {cell(args.disk)} any more",
+            lambda task: with_notes(
+                f"{cell(task['subject'])} has no disk {cell(args.disk)} any more", task
+            ),
         )

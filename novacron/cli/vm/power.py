@@ -12,7 +12,7 @@ from novacron.cli.client import NodeClient, client_for
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers, duration
-from novacron.cli.task_progress import FAILED, Task, Work
+from novacron.cli.task_progress import FAILED, Task, Work, with_notes
 from novacron.errors import ApiError
 
 _FORCE = "end it at once, without asking the guest"
@@ -104,7 +104,7 @@ def _run(args: argparse.Namespace, *, done: str) -> int:
         return client.post(f"{path}/{args.action}", body or None)
 
     def said(task: Task) -> str:
-        return f"{cell(task['subject'])} {done}"
+        return with_notes(f"{cell(task['subject'])} {done}", task)
 
     starts: list[Callable[[NodeClient], Any]] = [partial(start, name) for name in args.names]
     with Work(args) as work:

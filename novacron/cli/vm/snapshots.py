@@ -9,7 +9,7 @@ from novacron.cli.client import NodeRefusedError, client_for
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Work
+from novacron.cli.task_progress import Work, with_notes
 from novacron.cli.times import clock
 from novacron.cli.vm.arguments import name
 
@@ -38,7 +38,7 @@ def register(actions: Subparsers) -> None:
         "restore",
         restore_snapshot,
         "take a virtual machine back to a snapshot",
-        "Take a virtual machine back to a snapshot. What its disks have got since is lost; other\n"
+        "Take a virtual machine back to a snapshot. Later writes and disks go to the trash; other\n"
         "snapshots stay. With a snapshot of the memory it runs on from there.",
         [("novacron vm restore web before-upgrade", "as if nothing had happened")],
     )
@@ -80,7 +80,9 @@ def restore_snapshot(args: argparse.Namespace) -> int:
     with Work(args) as work:
         return work.carry_out(
             [lambda client: client.post(path, {"snapshot": args.snapshot})],
-            lambda task: f"{cell(task['subject'])} is as it was at {cell(args.snapshot)}",
+            lambda task: with_notes(
+                f"{cell(task['subject'])} is as it was at {cell(args.snapshot)}", task
+            ),
         )
 
 
@@ -92,8 +94,8 @@ def list_snapshots(args: argparse.Namespace) -> int:
         with Work(args) as work:
             return work.carry_out(
                 [lambda client: client.delete(path)],
-                lambda task: (
-                    f"{cell(task['subject'])} has no snapshot {cell(args.delete)} any more"
+                lambda task: with_notes(
+                    f"{cell(task['subject'])} has no snapshot {cell(args.delete)} any more", task
                 ),
             )
     snapshots = client_for(args).get(f"vms/{part(args.name)}", "")["snapshots"]

@@ -35,7 +35,7 @@ from novacron.orchestration.hosts.calls import (
     ForwardedResponse,
 )
 from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbours
-from novacron.orchestration.peer_calls import PeerCall
+from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
 from novacron.security import Principal
 from novacron.units import MIB
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
     from novacron.orchestration.tasks.queue import Tasks
     from novacron.orchestration.vms.service import Machines
+    from novacron.orchestration.vms.trash.service import Trash
 
 ANSWER_WITHIN: Final = 28.0
 """Seconds for what lasts no longer by itself: less than ``api.request_timeout``, so that the caller hears
@@ -70,8 +71,9 @@ _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
 
 class Forwarder:
     def __init__(
-        self, peers: Peers, neighbours: Neighbours, machines: Machines, tasks: Tasks
+        self, peers: Peers, neighbours: Neighbours, machines: Machines, tasks: Tasks, trash: Trash
     ) -> None:
+        self._trash = trash
         self._peers = peers
         self._neighbours = neighbours
         self._machines = machines
@@ -99,6 +101,16 @@ class Forwarder:
             return neighbour.node if neighbour else None
         if task := getattr(request, "task", None):
             return await self._owner_of_task(task, principal)
+        if entry := getattr(request, "entry", None):
+            return await self._owner_of_trash_entry(entry, principal)
+        return None
+
+    async def _owner_of_trash_entry(self, reference: str, principal: Principal) -> Node | None:
+        if self._trash.has(reference) or not self._peers.all():
+            return None
+        for node, answer in await self.ask_each("trash.list", Empty(), principal):
+            if any(entry["id"].startswith(reference.lower()) for entry in answer["entries"]):
+                return node
         return None
 
     async def ask(

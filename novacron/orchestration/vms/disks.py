@@ -1,30 +1,85 @@
-"""Disks of machines: added, enlarged and removed, also while they run."""
+"""Disks of VMs: added, enlarged and removed, also while the VM runs."""
 
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+
+import trio
 
 from novacron.orchestration.references import find
 from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.protection import check_unprotected
-from novacron.orchestration.vms.survival import check_survives
+from novacron.orchestration.vms.restores import Restores
+from novacron.orchestration.vms.trash.entries import (
+    Entry,
+    displaced_disk,
+    entries_of_vm,
+    with_snapshot,
+    without_snapshot,
+)
+from novacron.orchestration.vms.trash.store import TrashStore, announce
 from novacron.text import readable
 from novacron.vm.devices.pci import free_disk_slot
-from novacron.vm.devices.registry import drive_of
-from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.devices.registry import drive_of, writable_disks
+from novacron.vm.errors import (
+    VmConflictError,
+    VmInvalidError,
+    VmNotFoundError,
+    VmUnresponsiveError,
+)
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import hot_plug
-from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import volumes
-from novacron.vm.storage.layers import Layer
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Disk, Vm, new_id
+from novacron.vm.storage import trash, volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-LONGEST_NAME = 20
-"""Characters of a virtio disk's serial number, by which the guest knows it."""
+MAX_NAME_LENGTH = 20
+"""Of a virtio disk's serial number, by which the guest knows it."""
+
+
+class AddDiskTask(TaskArguments):
+    KIND = "vm.disk.add"
+    id: str
+    name: str
+    pool: str
+    size: int
+    """In bytes."""
+
+
+class ResizeDiskTask(TaskArguments):
+    KIND = "vm.disk.resize"
+    id: str
+    disk: str
+    size: int = 0
+    """The new size in bytes; 0: see *grow_bytes*."""
+    grow_bytes: int = 0
+
+
+class RemoveDiskTask(TaskArguments):
+    KIND = "vm.disk.remove"
+    id: str
+    disk: str
+
+
+class UndoAddDisk(UndoStep):
+    KIND = "remove_disk"
+    id: str
+    disk: Disk
+
+
+class UndoUnplug(UndoStep):
+    KIND = "plug_disk"
+    id: str
+    disk: str
 
 
 class Disks:
@@ -33,185 +88,307 @@ class Disks:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
+        admission: Admission,
         tasks: Tasks,
         layers: Layers,
+        restores: Restores,
+        trash_store: TrashStore,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
+        self._admission = admission
         self._tasks = tasks
         self._layers = layers
-        tasks.handle("vm.disk.add", self._add)
-        tasks.handle("vm.disk.resize", self._resize)
-        tasks.handle("vm.disk.remove", self._remove)
-        tasks.undo("remove_disk", self._take_back)
+        self._restores = restores
+        self._trash = trash_store
+        tasks.register(AddDiskTask, self._add)
+        tasks.register(ResizeDiskTask, self._resize)
+        tasks.register(RemoveDiskTask, self._remove)
+        tasks.register_undo(UndoAddDisk, self._undo_add)
+        tasks.register_undo(UndoUnplug, self._undo_unplug)
 
     # --- Adding ----------------------------------------------------------------------------------
 
-    async def add(self, wanted: AddDisk, caller: str) -> Task:
-        """Give the machine an empty disk; one that runs finds it at once.
+    async def add(self, request: AddDisk, caller: str) -> Task:
+        """Give the VM an empty disk; a running guest finds it at once.
 
-        Raises VmError: the name is taken or too long, there is no room, or a running machine cannot reach
-        the pool.
+        Raises VmError: the name is taken or invalid, or there is no space.
         """
-        machine = self._inventory.machine(wanted.vm)
-        if not re.fullmatch(rf"[A-Za-z0-9][A-Za-z0-9-]{{0,{LONGEST_NAME - 1}}}", wanted.name):
-            raise VmInvalidError(
-                f"a disk cannot be called {wanted.name}",
-                why=f"the guest sees the name as a serial number of up to {LONGEST_NAME} characters",
-                remedy="use letters, digits and -",
-            )
-        _check_name(machine, wanted.name)
-        free_disk_slot(machine)
-        pool = self._pools.get(wanted.pool or machine.pool)
-        there = machine.model_copy(update={"pool": pool.name})
-        check_survives(there, self._inventory.images, self._pools.all())
-        await self._pools.require(pool, volumes.THIN, f"the disk {wanted.name}")
-        size = volumes.rounded(wanted.size_bytes, f"make the disk {wanted.name}")
-        return await self._submit(
-            "vm.disk.add", machine, caller, name=wanted.name, pool=pool.name, size=size
-        )
+        vm = self._inventory.machine(request.vm)
+        size = volumes.rounded(request.size_bytes, f"create the disk {request.name}")
+        pool = self._pools.get(request.pool or vm.pool)
+        arguments = AddDiskTask(id=vm.id, name=request.name, pool=pool.name, size=size)
+        await self._new_disk(vm, arguments)
+        return await self._enqueue(arguments, vm, caller)
 
-    async def _add(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        machine = self._inventory.machine(arguments["id"])
-        _check_name(machine, arguments["name"])
-        pool = self._pools.get(arguments["pool"])
-        guest = await self._layers.guest(machine.id)
-        if guest is not None:
-            known = (await self._hypervisor.hardware(machine)).disks
-            if pool.name not in {machine.pool, *(one.pool for one in known if one.kind == "disk")}:
-                raise VmConflictError(
-                    f"cannot add a disk in the pool {pool.name} while {machine.name} runs",
-                    why="QEMU may use the pools alone that its machine had disks in when it started",
-                    remedy=f"stop it first, or use the pool {machine.pool}",
-                )
+    async def _new_disk(self, vm: Vm, arguments: AddDiskTask) -> Disk:
+        _check_name(vm, arguments.name)
+        pool = self._pools.get(arguments.pool)
+        await self._pools.require(pool, volumes.THIN, f"the disk {arguments.name}")
         disk = Disk(
-            name=arguments["name"],
+            name=arguments.name,
             pool=pool.name,
-            # Snapshots may hold files of a disk that had the name before.
-            file=await self._layers.free_file(machine, pool, arguments["name"]),
-            size_bytes=arguments["size"],
-            slot=free_disk_slot(machine),
+            file=volumes.new_name(vm.id, arguments.name),
+            size_bytes=arguments.size,
+            slot=free_disk_slot(vm),
         )
-        await running.undo_with("remove_disk", id=machine.id, disk=disk.model_dump(mode="json"))
-        await volumes.create_empty(self._pools, pool, disk.file, disk.size_bytes)
-        changed = machine.model_copy(update={"disks": (*machine.disks, disk)})
+        await self._admission.admit(_with_disk(vm, disk), Purpose.EDIT, before=vm)
+        return disk
+
+    async def _add(self, context: TaskContext, arguments: AddDiskTask) -> None:
+        vm = self._inventory.machine(arguments.id)
+        disk = await self._new_disk(vm, arguments)
+        guest = await self._guest_for(vm, disk)
+        await context.record_undo(UndoAddDisk(id=vm.id, disk=disk))
+        await driver_for(self._pools, disk.pool).create(disk.file, disk.size_bytes)
+        await self._attach(context, vm, guest, disk, lambda now: _with_disk(now, disk))
+
+    async def check_reattach(self, entry: Entry, name: str | None) -> Disk:
+        """The disk of a trash entry as it would be in its VM. Raises VmError."""
+        assert entry.vm is not None
+        [old] = entry.disks
+        _check_name(entry.vm, name or old.name)
+        # A restore may have brought back an earlier state of the disk under its old id.
+        changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}
+        disk = old.model_copy(update=changes)
+        await self._admission.admit(_with_disk(entry.vm, disk), Purpose.EDIT, before=entry.vm)
+        return disk
+
+    async def reattach(self, context: TaskContext, entry: Entry, name: str | None) -> None:
+        """Give the disk of a trash entry back to its VM, and end the task."""
+        assert entry.vm is not None
+        disk = await self.check_reattach(entry, name)
+        guest = await self._guest_for(entry.vm, disk)
+        await context.record_undo(UndoAddDisk(id=entry.vm.id, disk=disk))
+        await self._attach(
+            context,
+            entry.vm,
+            guest,
+            disk,
+            lambda now: _with_disk(without_snapshot(now, entry.id), disk),
+        )
+
+    async def _guest_for(self, vm: Vm, disk: Disk) -> Guest | None:
+        """The guest that is to get *disk*, if the VM runs."""
+        guest = await self._layers.guest(vm.id)
         if guest is not None:
-            path = self._hypervisor.path(disk)
-            await self._hypervisor.admit(str(path))
-            await hot_plug.plug(self._hypervisor, guest, machine, disk)
-        await self._commit(running, changed, disk)
+            running = await self._hypervisor.hardware(vm)
+            if disk.pool not in {vm.pool, *(one.pool for one in writable_disks(running))}:
+                raise VmConflictError(
+                    f"cannot add a disk in the pool {disk.pool} while {vm.name} runs",
+                    why="QEMU may only use the pools that the VM had disks in when it started",
+                    remedy=f"stop it first, or use the pool {vm.pool}",
+                )
+        return guest
 
-    async def _take_back(self, id: str, disk: dict[str, Any]) -> None:
-        gone = Disk.model_validate(disk)
-        if (guest := await self._layers.guest(id)) is not None:
-            await hot_plug.unplug(self._hypervisor, guest, self._inventory.machine(id), gone)
-        await self._layers.tidy(id, [Layer(gone.pool, gone.file)])
+    async def _attach(
+        self,
+        context: TaskContext,
+        vm: Vm,
+        guest: Guest | None,
+        disk: Disk,
+        change: Callable[[Vm], Vm],
+    ) -> None:
+        await trio.lowlevel.checkpoint()
+        # Too late to cancel: a guest that has got the disk may refuse to release it.
+        with trio.CancelScope(shield=True):
+            if guest is not None:
+                driver = driver_for(self._pools, disk.pool)
+                await self._hypervisor.admit(*driver.host_files(disk.file))
+                await hot_plug.plug(self._hypervisor, guest, vm, disk)
+            await self._commit(context, vm, disk, change)
 
-    # --- Changing --------------------------------------------------------------------------------
-
-    async def resize(self, wanted: ResizeDisk, caller: str) -> Task:
-        """Make a disk larger. The guest sees that at once, and has to enlarge what is on it.
-
-        Raises VmInvalidError: it is that large already.
-        """
-        machine, disk = self._find(wanted)
-        if disk.kind != "disk":
-            raise VmInvalidError(f"{disk.name} of {machine.name} has the size of what is on it")
-        size = volumes.rounded(wanted.size_bytes, f"resize the disk {disk.name}")
-        volumes.check_growth(disk.size_bytes, size)
-        if size == disk.size_bytes:
-            raise VmInvalidError(
-                f"the disk {disk.name} of {machine.name} has {readable(size)} already",
-                remedy="ask for more",
-            )
-        return await self._submit("vm.disk.resize", machine, caller, disk=disk.id, size=size)
-
-    async def _resize(self, running: TaskContext) -> None:
-        machine = self._inventory.machine(running.task.arguments["id"])
-        disk = _by_id(machine, running.task.arguments["disk"])
-        size = running.task.arguments["size"]
-        guest = await self._layers.guest(machine.id)
-        if guest is not None:
-            await hot_plug.grow(guest, self._hypervisor.path(disk), size)
+    async def _undo_add(self, undo: UndoAddDisk) -> None:
+        disk = undo.disk
+        vm = self._inventory.machines.get(undo.id)
+        if vm is None or any(one.id == disk.id for one in vm.disks):
+            return
+        await self._trash.available([disk.pool])
+        guest = await self._layers.guest(vm.id)
+        # QEMU knows a device by the disk's name, which a later disk may have.
+        if guest is not None and all(one.name != disk.name for one in vm.disks):
+            await hot_plug.unplug(self._hypervisor, guest, vm, disk)
+        named = {one.file for one in vm.disks}
+        named |= {file for snapshot in vm.snapshots for file in snapshot.disks.values()}
+        if disk.file in named:
+            return
+        if await self._trash.any_written([disk]):
+            entry = displaced_disk(vm, disk, new_id(), self._trash.mark("rollback"))
+            vm = await self._inventory.modify(vm.id, lambda now: with_snapshot(now, entry))
+            announce(entries_of_vm(vm)[-1])
         else:
-            await volumes.grow(self._pools.get(disk.pool), disk.file, size)
-        larger = disk.model_copy(update={"size_bytes": size})
-        disks = tuple(larger if one.id == disk.id else one for one in machine.disks)
-        changed = machine.model_copy(update={"disks": disks})
-        await self._commit(running, changed, larger)
+            await driver_for(self._pools, disk.pool).delete(disk.file)
 
-    async def remove(self, wanted: RemoveDisk, caller: str) -> Task:
-        """Take a disk out, and remove it with all that is on it but what snapshots need. A cdrom is ejected.
+    # --- Resizing --------------------------------------------------------------------------------
 
-        Raises VmConflictError: the machine cannot be without it.
+    async def resize(self, request: ResizeDisk, caller: str) -> Task:
+        """Enlarge a disk. The guest sees that at once, and has to enlarge its file system.
+
+        Raises VmInvalidError: the disk is that large already.
         """
-        machine, disk = self._find(wanted)
-        if blocker := drive_of(disk).removal_blocker():
-            raise VmConflictError(
-                f"cannot remove the disk {disk.name} of {machine.name}",
-                why=blocker,
-                remedy=f"delete the machine if nobody needs it: novacron vm delete {machine.name}",
+        vm, disk = self._find(request)
+        if (request.size_bytes is None) == (request.grow_bytes is None):
+            raise VmInvalidError(
+                f"cannot resize the disk {disk.name} of {vm.name}",
+                why="the request needs exactly one of size_bytes and grow_bytes",
             )
-        if disk.kind == "disk":
-            check_unprotected(machine, f"remove the disk {disk.name} of {machine.name}")
-        return await self._submit("vm.disk.remove", machine, caller, disk=disk.id)
+        arguments = ResizeDiskTask(
+            id=vm.id, disk=disk.id, size=request.size_bytes or 0, grow_bytes=request.grow_bytes or 0
+        )
+        _new_size(vm, disk, arguments)
+        return await self._enqueue(arguments, vm, caller)
 
-    async def _remove(self, running: TaskContext) -> None:
-        machine = self._inventory.machine(running.task.arguments["id"])
-        disk = _by_id(machine, running.task.arguments["disk"])
-        if disk.kind == "disk":
-            check_unprotected(machine, f"remove the disk {disk.name} of {machine.name}")
-        guest = await self._layers.guest(machine.id)
-        rest = tuple(one for one in machine.disks if one.id != disk.id)
-        changed = machine.model_copy(update={"disks": rest})
+    async def _resize(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
+        guest = await self._layers.guest(arguments.id)
+        vm = self._inventory.machine(arguments.id)
+        disk = _by_id(vm, arguments.disk)
+        size = _new_size(vm, disk, arguments)
+        driver = driver_for(self._pools, disk.pool)
+        # An interrupted resize leaves the volume larger than its record.
+        size = max(size, (await driver.info(disk.file)).size_bytes)
+        larger = disk.model_copy(update={"size_bytes": size})
+
+        def change(now: Vm) -> Vm:
+            disks = tuple(larger if one.id == disk.id else one for one in now.disks)
+            return now.model_copy(update={"disks": disks})
+
+        # A resize cannot be undone, so it is recorded whatever happens.
+        with trio.CancelScope(shield=True):
+            if guest is not None:
+                try:
+                    await driver.resize(disk.file, size, guest)
+                except VmUnresponsiveError:
+                    if (guest := await self._layers.guest(vm.id)) is not None:
+                        raise
+            if guest is None:
+                await driver.resize(disk.file, size)
+            await self._commit(context, vm, larger, change, size_bytes=size)
+
+    # --- Removing --------------------------------------------------------------------------------
+
+    async def remove(self, request: RemoveDisk, caller: str) -> Task:
+        """Take a disk from the VM; its content goes to the trash. An ISO is ejected.
+
+        Raises VmConflictError: the VM needs the disk, or is protected.
+        """
+        vm, disk = self._find(request)
+        _check_removable(vm, disk)
+        return await self._enqueue(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)
+
+    async def _remove(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
+        guest = await self._layers.guest(arguments.id)
+        vm = self._inventory.machine(arguments.id)
+        disk = _by_id(vm, arguments.disk)
+        _check_removable(vm, disk)
+        writable = disk in writable_disks(vm)
+        if writable:
+            await self._trash.available([disk.pool])
         if guest is not None:
-            running.progress("waiting for the guest to let it go")
-            await hot_plug.unplug(self._hypervisor, guest, machine, disk)
-        if disk.kind == "disk":
-            # Its file goes once no record names it, whatever happens to this task.
-            await self._layers.merge_later(machine, [Layer(disk.pool, disk.file)])
-        await self._commit(running, changed, disk)
+            if writable:
+                await context.record_undo(UndoUnplug(id=vm.id, disk=disk.id))
+            context.progress("waiting for the guest to release it")
+            await hot_plug.unplug(self._hypervisor, guest, vm, disk)
+        with trio.CancelScope(shield=True):
+            entry = None
+            if writable:
+                overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
+                if overlay is not None and (overlay.written or overlay.backing_overlay):
+                    entry = displaced_disk(vm, disk, new_id(), self._trash.mark("disk-remove"))
+                else:
+                    await self._restores.clean_up_later(vm, [(disk.pool, disk.file)])
 
-    # --- What all of them do ---------------------------------------------------------------------
+            def change(now: Vm) -> Vm:
+                rest = tuple(one for one in now.disks if one.id != disk.id)
+                return with_snapshot(now.model_copy(update={"disks": rest}), entry)
 
-    def _find(self, wanted: ResizeDisk | RemoveDisk) -> tuple[Vm, Disk]:
-        machine = self._inventory.machine(wanted.vm)
+            made = entries_of_vm(change(vm))[-1:] if entry else []
+            await self._commit(context, vm, disk, change, trash=[one.summary() for one in made])
+            for one in made:
+                announce(one)
+
+    async def _undo_unplug(self, undo: UndoUnplug) -> None:
+        vm = self._inventory.machines.get(undo.id)
+        disk = next((one for one in vm.disks if one.id == undo.disk), None) if vm else None
+        if vm is None or disk is None:
+            return
+        if (guest := await self._layers.guest(vm.id)) is not None:
+            await hot_plug.plug(self._hypervisor, guest, vm, disk)
+
+    # --- Shared steps ----------------------------------------------------------------------------
+
+    def _find(self, request: ResizeDisk | RemoveDisk) -> tuple[Vm, Disk]:
+        vm = self._inventory.machine(request.vm)
         disk = find(
-            wanted.disk,
-            {disk.id: disk for disk in machine.disks},
+            request.disk,
+            {disk.id: disk for disk in vm.disks},
             lambda one: one.name,
-            f"disk of {machine.name} called",
-            f"novacron vm show {machine.name}",
+            f"disk of {vm.name} called",
+            f"novacron vm show {vm.name}",
         )
-        return machine, disk
+        return vm, disk
 
-    async def _submit(self, kind: str, machine: Vm, caller: str, **arguments: Any) -> Task:
-        return await self._tasks.submit(
-            kind,
-            machine.name,
-            {"id": machine.id, **arguments},
-            caller=caller,
-            holds=[machine.id],
-            resumes=True,
+    async def _enqueue(self, arguments: TaskArguments, vm: Vm, caller: str) -> Task:
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
-    async def _commit(self, running: TaskContext, machine: Vm, disk: Disk) -> None:
-        result = {"id": machine.id, "name": machine.name, "disk": disk.name}
-        await running.commit(self._inventory.to_record(machine), result=result)
-        self._inventory.cache(machine)
+    async def _commit(
+        self, context: TaskContext, vm: Vm, disk: Disk, change: Callable[[Vm], Vm], **more: object
+    ) -> None:
+        result = {"id": vm.id, "name": vm.name, "disk": disk.name, **more}
+        await self._inventory.modify(vm.id, change, partial(context.commit, result=result))
 
 
-def _check_name(machine: Vm, name: str) -> None:
-    if any(disk.name.lower() == name.lower() for disk in machine.disks):
+def _with_disk(vm: Vm, disk: Disk) -> Vm:
+    return vm.model_copy(update={"disks": (*vm.disks, disk)})
+
+
+def _check_name(vm: Vm, name: str) -> None:
+    if not re.fullmatch(rf"[A-Za-z0-9][A-Za-z0-9-]{{0,{MAX_NAME_LENGTH - 1}}}", name):
+        raise VmInvalidError(
+            f"a disk cannot be called {name}",
+            why=f"the guest sees the name as a serial number of up to {MAX_NAME_LENGTH} characters",
+            remedy="use letters, digits and -",
+        )
+    if any(disk.name.lower() == name.lower() for disk in vm.disks):
+        raise VmConflictError(f"{vm.name} has a disk {name} already", remedy="choose another name")
+
+
+def _new_size(vm: Vm, disk: Disk, arguments: ResizeDiskTask) -> int:
+    """Raises VmInvalidError: the disk would not grow."""
+    if disk not in writable_disks(vm):
+        raise VmInvalidError(
+            f"cannot resize {disk.name} of {vm.name}", why="an ISO has the size of its content"
+        )
+    requested = arguments.size or disk.size_bytes + arguments.grow_bytes
+    size = volumes.rounded(requested, f"resize the disk {disk.name}")
+    volumes.check_growth(disk.size_bytes, size)
+    if size == disk.size_bytes:
+        raise VmInvalidError(
+            f"the disk {disk.name} of {vm.name} has {readable(size)} already", remedy="ask for more"
+        )
+    return size
+
+
+def _check_removable(vm: Vm, disk: Disk) -> None:
+    action = f"remove the disk {disk.name} of {vm.name}"
+    if blocker := drive_of(disk).removal_blocker():
         raise VmConflictError(
-            f"{machine.name} has a disk {name} already", remedy="choose another name"
+            f"cannot {action}",
+            why=blocker,
+            remedy=f"delete the VM if it is not needed: novacron vm delete {vm.name}",
         )
+    if disk in writable_disks(vm):
+        check_unprotected(vm, action)
 
 
-def _by_id(machine: Vm, id: str) -> Disk:
-    for disk in machine.disks:
-        if disk.id == id:
+def _by_id(vm: Vm, disk_id: str) -> Disk:
+    for disk in vm.disks:
+        if disk.id == disk_id:
             return disk
-    raise VmConflictError(f"{machine.name} has lost this disk meanwhile")
+    raise VmNotFoundError(
+        f"{vm.name} no longer has this disk",
+        why="an earlier task has removed it",
+        remedy=f"`novacron vm show {vm.name}` lists its disks",
+    )

@@ -1,30 +1,51 @@
-"""Making and unmaking machines, as tasks that leave nothing half made."""
+"""Creating and deleting VMs, as tasks that leave nothing half done."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Collection
+from functools import partial
 
 import trio
 
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import ending
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.protection import check_unprotected
+from novacron.orchestration.vms.trash.entries import entries_of_vm
+from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
-from novacron.vm.cloud_init.seed import seed_files, write_seed
+from novacron.vm.devices.registry import create_files, writable_disks
+from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.networks.bridges import check_bridge
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.installation import firmware
 from novacron.vm.spec import Vm
-from novacron.vm.storage import volumes
-from novacron.vm.storage.layers import needed
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-CREATE_DEADLINE = 600.0
+CREATE_DEADLINE_SECONDS = 600.0
+
+
+class CreateTask(TaskArguments):
+    KIND = "vm.create"
+    machine: Vm
+    start: bool
+
+
+class DeleteTask(TaskArguments):
+    KIND = "vm.delete"
+    id: str
+    force: bool = True
+
+
+class UndoCreate(UndoStep):
+    """Also of a clone."""
+
+    KIND = "remove_machine"
+    id: str
 
 
 class Provisioner:
@@ -35,116 +56,121 @@ class Provisioner:
         hypervisor: Hypervisor,
         power: Power,
         tasks: Tasks,
-        bridges: tuple[str, ...],
         admission: Admission,
+        trash_store: TrashStore,
     ) -> None:
+        self._trash = trash_store
         self._admission = admission
-        self._bridges = bridges
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
         self._power = power
         self._tasks = tasks
-        tasks.handle("vm.create", self._create)
-        tasks.handle("vm.delete", self._delete)
-        tasks.undo("remove_machine", self.remove)
+        tasks.register(CreateTask, self._create)
+        tasks.register(DeleteTask, self._delete, despite_rollback=True)
+        tasks.register_undo(UndoCreate, self._undo_create)
 
-    async def check(self, machine: Vm) -> None:
-        """Check that the files of *machine* could be made now.
-
-        Raises VmError: no room, no pool, no firmware, keys or user data that nobody could use.
-        """
-        for pool in {disk.pool for disk in machine.disks} | {machine.pool}:
-            await self._pools.require(self._pools.get(pool), 0, machine.name)
-        for nic in machine.nics:
-            if nic.bridge is not None:
-                check_bridge(nic.bridge, self._bridges)
-        if machine.firmware == "uefi":
-            firmware()
-        if any(disk.kind == "seed" for disk in machine.disks):
-            seed_files(machine)
-
-    async def create(self, machine: Vm, *, start: bool, caller: str) -> Task:
-        return await self._tasks.submit(
-            "vm.create",
-            machine.name,
-            {"machine": machine.model_dump(mode="json"), "start": start},
+    async def create(self, vm: Vm, *, start: bool, caller: str) -> Task:
+        return await self._tasks.enqueue(
+            CreateTask(machine=vm, start=start),
+            vm.name,
             caller=caller,
-            holds=[machine.id],
-            deadline=scaled_seconds(CREATE_DEADLINE, machine.memory_bytes),
+            holds=[vm.id],
+            deadline_seconds=scaled_seconds(CREATE_DEADLINE_SECONDS, vm.memory_bytes),
         )
 
-    async def delete(self, machine: Vm, *, caller: str) -> Task:
-        return await self._tasks.submit(
-            "vm.delete",
-            machine.name,
-            {"id": machine.id},
-            caller=caller,
-            holds=[machine.id],
-            resumes=True,
+    async def delete(self, vm: Vm, *, caller: str, force: bool = True) -> Task:
+        """*force*: also if the VM is running when the task runs."""
+        return await self._tasks.enqueue(
+            DeleteTask(id=vm.id, force=force), vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
-    async def _create(self, running: TaskContext) -> None:
-        machine = Vm.model_validate(running.task.arguments["machine"])
-        await self._admission.admit(machine, Purpose.CREATE, runs=running.task.arguments["start"])
+    async def _create(self, context: TaskContext, arguments: CreateTask) -> None:
+        vm = arguments.machine
+        await self._admission.admit(vm, Purpose.CREATE, runs=arguments.start)
         # On record from here on: its name is taken, and a list shows it.
-        await running.undo_with("remove_machine", self._inventory.to_record(machine), id=machine.id)
-        self._inventory.cache(machine)
-        running.progress("making its disks")
-        await self.make_files(machine)
-        if running.task.arguments["start"]:
-            running.progress("starting it")
-            machine = machine.model_copy(update={"wanted": "running"})
-            await self._power.start(machine)
-        shown = summary(machine, self._power, "", self._hypervisor.accelerator_name)
-        await running.commit(self._inventory.to_record(machine), result={"vm": shown})
-        self._inventory.cache(machine)
+        with trio.CancelScope(shield=True):
+            self._inventory.check_name(vm.name)
+            await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
+            self._inventory.cache(vm)
+        context.progress("creating its disks")
+        await self.make_files(vm)
+        if arguments.start:
+            context.progress("starting it")
+            await self._power.start(vm)
+        wanted = {"wanted": "running"} if arguments.start else {}
+        vm = self._inventory.machine(vm.id).model_copy(update=wanted)
+        shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
+        await self._inventory.modify(
+            vm.id,
+            lambda now: now.model_copy(update=wanted),
+            partial(context.commit, result={"vm": shown}),
+        )
 
-    async def make_files(self, machine: Vm, but: Collection[str] = ()) -> None:
-        """Its directory, disks, seed and variables. What is there already is made anew. *but*: pools
-        where its files stay as they are."""
-        directory = self._hypervisor.machine_directory(machine)
-        await trio.to_thread.run_sync(lambda: directory.mkdir(mode=0o770, exist_ok=True))
-        for disk in machine.disks:
+    async def _undo_create(self, undo: UndoCreate) -> None:
+        vm = self._inventory.machines.get(undo.id)
+        if vm is None:
+            return
+        await self._power.stop(vm, force=True, within=0)
+        await self._trash.available(pools_of_vm(vm))
+        # Its guest may have run for long, if the node was killed before the task's end.
+        launched = await trio.Path(self._hypervisor.directory(vm.id)).is_dir()
+        # Where its directory is gone, an interrupted move to the trash has to be completed.
+        if launched and (
+            await self._trash.any_written(writable_disks(vm)) or not await self._trash.in_place(vm)
+        ):
+            await self._trash.keep_vm(vm, "rollback")
+        await self.remove_files(vm)
+        await self._inventory.drop(vm.id)
+
+    async def make_files(self, vm: Vm, but: Collection[str] = ()) -> None:
+        """Create the disks of *vm*, its seed and its state files, except in the pools *but*."""
+        if vm.pool not in but:
+            await driver_for(self._pools, vm.pool).create_vm(vm.id)
+        for disk in writable_disks(vm):
             if disk.pool in but:
                 continue
-            if disk.kind == "seed":
-                await write_seed(self._pools.get(disk.pool), machine)
-            elif disk.kind == "disk":
-                pool = self._pools.get(disk.pool)
-                if disk.image:
-                    image = self._inventory.images[disk.image]
-                    await volumes.clone_image(self._pools, image, pool, disk.file, disk.size_bytes)
-                else:
-                    await volumes.create_empty(self._pools, pool, disk.file, disk.size_bytes)
-        if machine.firmware == "uefi" and machine.pool not in but:
-            await trio.to_thread.run_sync(
-                shutil.copyfile, firmware()[1], directory / "uefi-variables.fd"
+            driver = driver_for(self._pools, disk.pool)
+            if disk.image:
+                image = self._inventory.images[disk.image]
+                await driver.create_from_image(disk.file, image, disk.size_bytes)
+            else:
+                await driver.create(disk.file, disk.size_bytes)
+        await create_files(self._pools, vm, but)
+
+    async def _delete(self, context: TaskContext, arguments: DeleteTask) -> None:
+        if context.task.attempts > 1 and arguments.id not in self._inventory.machines:
+            # The node ended between the removal of the record and the end of this task.
+            await self._inventory.forget_dependency(arguments.id)
+            await context.commit()
+            return
+        vm = self._inventory.machine(arguments.id)
+        check_unprotected(vm, f"delete {vm.name}")
+        if vm.id in self._power.guests and not arguments.force:
+            raise VmConflictError(
+                f"cannot delete {vm.name}",
+                why=f"{vm.name} was started while this task waited",
+                remedy=f"stop it first, or: novacron vm delete --force {vm.name}",
             )
+        await self._trash.available(pools_of_vm(vm))
+        await self._power.stop(vm, force=True, within=0)
+        # Too late to cancel: the VM would stay on record without its disks.
+        with trio.CancelScope(shield=True):
+            kept = await self._trash.keep_entries(vm) if entries_of_vm(vm) else []
+            await self.remove_files(vm)
+            await self._inventory.drop(vm.id)
+            await self._inventory.forget_dependency(vm.id)
+            result = {"id": vm.id, "name": vm.name, "trash": [entry.summary() for entry in kept]}
+            await context.commit(ending(vm), result=result)
 
-    async def _delete(self, running: TaskContext) -> None:
-        id = running.task.arguments["id"]
-        machine = self._inventory.machines.get(id)
-        if machine is not None:
-            check_unprotected(machine, f"delete {machine.name}")
-        await self.remove(id)
-        await self._inventory.forget_dependency(id)
-        await running.commit(*([ending(machine)] if machine else ()))
+    async def remove_files(self, vm: Vm, but: Collection[str] = ()) -> None:
+        """End *vm*, and delete what this host has of it, except its record and its files in the pools *but*.
 
-    async def remove(self, id: str) -> None:
-        """End a machine, and remove its files and its record. Harmless when there is none."""
-        machine = self._inventory.machines.get(id)
-        if machine is not None:
-            await self.remove_files(machine)
-            await self._inventory.drop(id)
-
-    async def remove_files(self, machine: Vm, but: Collection[str] = ()) -> None:
-        """End a machine, and remove what this host has of it, but for its record and files in the pools
-        *but*."""
-        await self._power.stop(machine, force=True, within=0)
-        pools = {layer.pool for layer in needed(machine)} | {machine.pool}
-        for name in pools - set(but):
-            await volumes.remove_machine(self._pools.get(name), machine.id)
+        Raises VmError: one of its pools is absent; nothing was deleted.
+        """
+        await self._power.stop(vm, force=True, within=0)
+        for pool in await self._trash.available(pools_of_vm(vm) - set(but)):
+            await driver_for(self._pools, pool.name).delete_vm(vm.id)
         await trio.to_thread.run_sync(
-            lambda: shutil.rmtree(self._hypervisor.directory(machine.id), ignore_errors=True)
+            lambda: shutil.rmtree(self._hypervisor.directory(vm.id), ignore_errors=True)
         )

@@ -181,7 +181,7 @@ class Machines:
                 f"{machine.name} is running",
                 remedy=f"stop it first, or delete it all the same: novacron vm delete --force {machine.name}",
             )
-        return await self._provisioner.delete(machine, caller=caller)
+        return await self._provisioner.delete(machine, caller=caller, force=wanted.force)
 
     async def edit(self, request: EditVm) -> JsonObject:
         """Change a VM's spec. The view says whether a running VM has to restart for it.

@@ -1,29 +1,67 @@
-"""Snapshots of machines: taken while they run, returned to, deleted."""
+"""Snapshots of VMs: created, restored and deleted, also while the VM runs."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Iterable
 from functools import partial
-from typing import Any
 
 import trio
 
+from novacron.component import JsonObject
 from novacron.orchestration.references import find
 from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
-from novacron.orchestration.vms.ports import check_ports
 from novacron.orchestration.vms.power import Power
-from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.orchestration.vms.restores import Restores, as_it_was
+from novacron.orchestration.vms.trash.entries import with_snapshot, without_snapshot
+from novacron.orchestration.vms.trash.store import pools_of_vm
+from novacron.vm.devices import state_files
+from novacron.vm.devices.registry import writable_disks
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, saved_memory
-from novacron.vm.qemu.machine_types import check_machine_type
-from novacron.vm.spec import Hardware, Snapshot, Vm, new_id
+from novacron.vm.spec import Snapshot, Vm, new_id
 from novacron.vm.storage import volumes
-from novacron.vm.storage.layers import needed
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+
+__all__ = ["Snapshots", "as_it_was"]
+
+log = logging.getLogger("novacron.vm")
+
+
+class SnapshotTask(TaskArguments):
+    KIND = "vm.snapshot"
+    id: str
+    snapshot: str
+    """The id that it gets."""
+    name: str
+    memory: bool = True
+
+
+class RestoreTask(TaskArguments):
+    KIND = "vm.restore"
+    id: str
+    snapshot: str
+
+
+class DeleteSnapshotTask(TaskArguments):
+    KIND = "vm.snapshot.delete"
+    id: str
+    snapshot: str
+    gone: tuple[tuple[str, str], ...] = ()
+    """Its volumes, which no record names any more when the task is resumed."""
+
+
+class RemoveFile(UndoStep):
+    KIND = "remove_file"
+    pool: str
+    file: str
+    """Named after a snapshot's id, which is never reused."""
 
 
 class Snapshots:
@@ -33,270 +71,224 @@ class Snapshots:
         pools: Pools,
         hypervisor: Hypervisor,
         power: Power,
-        admission: Admission,
         tasks: Tasks,
         layers: Layers,
+        restores: Restores,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
         self._power = power
-        self._admission = admission
         self._tasks = tasks
         self._layers = layers
-        tasks.handle("vm.snapshot", self._take)
-        tasks.handle("vm.restore", self._restore)
-        tasks.handle("vm.snapshot.delete", self._delete)
-        tasks.undo("remove_file", self._remove_file, safe_later=True)
-        tasks.undo("return_to", self._return_to)
+        self._restores = restores
+        tasks.register(SnapshotTask, self._take)
+        tasks.register(RestoreTask, self._restore)
+        tasks.register(DeleteSnapshotTask, self._delete, despite_rollback=True)
+        tasks.register_undo(RemoveFile, self._remove_file, safe_later=True)
 
-    def find(self, machine: Vm, reference: str) -> Snapshot:
+    def find(self, vm: Vm, reference: str) -> Snapshot:
         """Raises VmNotFoundError, VmInvalidError."""
         return find(
             reference,
-            {snapshot.id: snapshot for snapshot in machine.snapshots},
+            {snapshot.id: snapshot for snapshot in vm.visible_snapshots()},
             lambda one: one.name,
-            f"snapshot of {machine.name} called",
-            f"novacron vm snapshots {machine.name}",
+            f"snapshot of {vm.name} called",
+            f"novacron vm snapshots {vm.name}",
         )
 
-    # --- Taking ----------------------------------------------------------------------------------
+    # --- Creating --------------------------------------------------------------------------------
 
-    async def take(self, wanted: TakeSnapshot, caller: str) -> Task:
-        """Keep the machine as it is now, with the memory of one that runs if that is wanted.
+    async def take(self, request: TakeSnapshot, caller: str) -> Task:
+        """Create a snapshot, with the memory of a running VM if that is requested.
 
-        Raises VmError: it has one of this name, nothing to keep, or no room for it.
+        Raises VmError: the name is taken, there is nothing to save, or no space for it.
         """
-        machine = self._inventory.machine(wanted.vm)
-        _check_name(machine, wanted.name)
-        memory = wanted.memory and machine.id in self._power.guests
-        if not memory and not any(disk.kind == "disk" for disk in machine.disks):
-            raise VmConflictError(
-                f"there is nothing of {machine.name} to keep",
-                why="it has no disk, and its memory is there only while it runs",
-            )
-        pool = self._pools.get(machine.pool)
-        await self._pools.require(pool, machine.memory_bytes if memory else 0, "a snapshot")
-        arguments = {"id": machine.id, "snapshot": new_id()}
-        return await self._submit("vm.snapshot", machine, caller, arguments | wanted.model_dump())
-
-    async def _take(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        machine = self._inventory.machine(arguments["id"])
-        _check_name(machine, arguments["name"])
-        guest = await self._layers.guest(machine.id)
-        snapshot = Snapshot(
-            id=arguments["snapshot"],
-            name=arguments["name"],
-            parent=machine.current,
-            disks={disk.id: disk.file for disk in machine.disks if disk.kind == "disk"},
-            hardware=machine.hardware(),
+        vm = self._inventory.machine(request.vm)
+        arguments = SnapshotTask(
+            id=vm.id,
+            snapshot=new_id(),
+            name=request.name,
+            memory=request.memory,
         )
-        running.progress("preparing its disks")
-        layers = await self._layers.prepare(running, machine)
-        if guest is not None and arguments["memory"]:
-            file = _memory_file(machine, snapshot.id)
-            await running.undo_with("remove_file", pool=machine.pool, file=file)
-            size = machine.memory_bytes
+        await self._check_take(vm, arguments)
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
+
+    async def _check_take(self, vm: Vm, arguments: SnapshotTask) -> None:
+        for snapshot in vm.visible_snapshots():
+            if snapshot.name.lower() == arguments.name.lower():
+                raise VmConflictError(
+                    f"{vm.name} has a snapshot {snapshot.name} already",
+                    remedy="choose another name, or delete it: "
+                    f"novacron vm snapshots {vm.name} --delete {snapshot.name}",
+                )
+        self._layers.check_snapshot_limit(vm)
+        memory = arguments.memory and vm.id in self._power.guests
+        if not memory and not writable_disks(vm):
+            raise VmConflictError(
+                f"cannot create a snapshot of {vm.name}",
+                why=f"{vm.name} has no disk, and only a running VM has memory to save",
+            )
+        pool = self._pools.get(vm.pool)
+        await self._pools.require(pool, vm.memory_bytes if memory else 0, "a snapshot")
+
+    async def _take(self, context: TaskContext, arguments: SnapshotTask) -> None:
+        guest = await self._layers.guest(arguments.id)
+        vm = self._inventory.machine(arguments.id)
+        await self._check_take(vm, arguments)
+        with_memory = guest is not None and arguments.memory
+        snapshot = Snapshot(
+            id=arguments.snapshot,
+            name=arguments.name,
+            parent=vm.current,
+            disks={disk.id: disk.file for disk in writable_disks(vm)},
+            hardware=await self._hypervisor.hardware(vm) if with_memory else vm.hardware(),
+            memory=_memory_file(vm, arguments.snapshot) if with_memory else None,
+            state_files=state_files.snapshot_copies(vm, arguments.snapshot),
+        )
+        for file in snapshot.saved_files():
+            await context.record_undo(RemoveFile(pool=vm.pool, file=file))
+        context.progress("preparing its disks")
+        overlays = await self._layers.prepare(context, vm)
+
+        async def capture() -> None:
+            if guest is not None:
+                await live_layers.put_on(guest, overlays)
+            await state_files.save(self._pools, vm, snapshot.state_files)
+
+        if guest is None:
+            await capture()
+        elif snapshot.memory is None:
+            async with guest.frozen():
+                await capture()
+        else:
+            size = vm.memory_bytes
             saved = await saved_memory.save(
                 guest,
-                self._pools.get(machine.pool).place(file),
-                partial(live_layers.put_on, guest, layers),
-                lambda part: running.progress("saving its memory", int(part * size), size, "bytes"),
+                self._pools.get(vm.pool).place(snapshot.memory),
+                capture,
+                lambda part: context.progress("saving its memory", int(part * size), size, "bytes"),
             )
             snapshot = snapshot.model_copy(
-                update={
-                    "memory": file,
-                    "memory_bytes": saved.bytes,
-                    "paused_seconds": saved.paused_seconds,
-                    "hardware": await self._hypervisor.hardware(machine),
-                }
+                update={"memory_bytes": saved.bytes, "paused_seconds": saved.paused_seconds}
             )
-        elif guest is not None:
-            await live_layers.put_on(guest, layers)
-        machine = self._inventory.machine(machine.id)
-        kept = {"snapshots": (*machine.snapshots, snapshot), "current": snapshot.id}
-        machine = machine.model_copy(update=kept)
         result = {
-            "id": machine.id,
-            "name": machine.name,
+            "id": vm.id,
+            "name": vm.name,
             "snapshot": snapshot.name,
             "memory_bytes": snapshot.memory_bytes,
             "paused_seconds": round(snapshot.paused_seconds, 3),
         }
-        await running.commit(self._inventory.to_record(machine), result=result)
-        self._inventory.cache(machine)
-
-    async def _remove_file(self, pool: str, file: str) -> None:
-        await volumes.remove(self._pools.get(pool), file)
-
-    # --- Returning -------------------------------------------------------------------------------
-
-    async def restore(self, wanted: RestoreSnapshot, caller: str) -> Task:
-        """Take the machine back to a snapshot: what it wrote since is gone. With a saved memory it goes
-        on where it was; else it is started if it runs now.
-
-        Raises VmError: there is no such snapshot, or no room for the machine as it was.
-        """
-        machine = self._inventory.machine(wanted.vm)
-        snapshot = self.find(machine, wanted.snapshot)
-        restored = as_it_was(machine, snapshot)
-        if snapshot.memory is not None:
-            check_machine_type(
-                (await self._hypervisor.facts()).qemu,
-                restored,
-                f"cannot restore the memory of {machine.name} at {snapshot.name}",
-                "migrate the VM to a node whose QEMU has that type, or boot a copy of the snapshot's "
-                f"disks: novacron vm clone {machine.name} NEW --snapshot {snapshot.name} --start",
-            )
-        if snapshot.memory is not None and machine.id not in self._power.guests:
-            self._admission.check_room(restored, self._power.running())
-            await check_ports(restored, self._power.running())
-        arguments = {"id": machine.id, "snapshot": snapshot.id}
-        return await self._submit("vm.restore", machine, caller, arguments, resumes=True)
-
-    async def _restore(self, running: TaskContext) -> None:
-        machine = self._inventory.machine(running.task.arguments["id"])
-        snapshot = self.find(machine, running.task.arguments["snapshot"])
-        restored = as_it_was(machine, snapshot)
-        home = self._pools.get(machine.pool)
-        memory = home.place(snapshot.memory) if snapshot.memory else None
-        if memory is not None and not await trio.Path(memory).exists():
-            raise VmNotFoundError(
-                f"the memory of {machine.name} at {snapshot.name} is missing", why=str(memory)
-            )
-        if memory is not None or machine.wanted == "running":
-            self._admission.check_room(restored, self._power.running())
-            restored = restored.model_copy(update={"wanted": "running"})
-        running.progress("preparing its disks")
-        upper = await self._layers.above(machine, restored.disks)
-        await running.undo_with(
-            "return_to",
-            id=machine.id,
-            hardware=machine.hardware().model_dump(mode="json"),
-            current=machine.current,
-            wanted=machine.wanted,
-            made=[(disk.pool, disk.file) for disk in upper if disk.kind == "disk"],
+        await self._inventory.modify(
+            vm.id,
+            lambda now: with_snapshot(now, snapshot).model_copy(update={"current": snapshot.id}),
+            partial(context.commit, result=result),
         )
-        await self._layers.make(restored.disks, upper)
-        # What it ran with ends here; up to now it could go on.
-        await self._power.stop(machine, force=True, within=0)
-        restored = restored.model_copy(update={"disks": tuple(upper)})
-        await self._inventory.save(restored)
-        if memory is not None:
-            running.progress("taking up its memory")
-            guest = await self._power.start(restored, incoming=True)
-            failure = partial(self._hypervisor.failure, machine.id)
-            await saved_memory.load(guest, memory, failure)
-        elif restored.wanted == "running":
-            running.progress("starting it")
-            restored = await self._power.make_bootable(restored)
-            await self._power.start(restored)
-        await self._layers.merge_later(restored, needed(machine) - needed(restored))
-        result = {"id": machine.id, "name": machine.name, "snapshot": snapshot.name}
-        await running.commit(self._inventory.to_record(restored), result=result)
-        self._inventory.cache(restored)
 
-    async def _return_to(
-        self,
-        id: str,
-        hardware: dict[str, Any],
-        current: str | None,
-        wanted: str,
-        made: Sequence[tuple[str, str]],
-    ) -> None:
-        """Take a restore back. A machine that it ended is started again, without its memory."""
-        machine = self._inventory.machines.get(id)
-        if machine is None:
-            return
-        before = Hardware.model_validate(hardware)
-        if machine.disks != before.disks:
-            await self._power.stop(machine, force=True, within=0)
-            changes = {"current": current, "wanted": wanted}
-            machine = machine.with_hardware(before).model_copy(update=changes)
-            await self._inventory.save(machine)
-        await self._layers.tidy(id, made)
-        if wanted == "running" and id not in self._power.guests:
-            await self._submit("vm.start", machine, "", {"id": id})
+    async def _remove_file(self, step: RemoveFile) -> None:
+        await driver_for(self._pools, step.pool).delete(step.file)
+
+    # --- Restoring -------------------------------------------------------------------------------
+
+    async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
+        """Return the VM to a snapshot. What it has written since goes to the trash.
+
+        Raises VmError: there is no such snapshot, or the VM as it was is not admitted.
+        """
+        vm = self._inventory.machine(request.vm)
+        snapshot = self.find(vm, request.snapshot)
+        _check_not_temporary(vm, snapshot, "restore")
+        await self._restores.check(vm, snapshot)
+        arguments = RestoreTask(id=vm.id, snapshot=snapshot.id)
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+        )
+
+    async def _restore(self, context: TaskContext, arguments: RestoreTask) -> None:
+        vm = self._inventory.machine(arguments.id)
+        snapshot = next((one for one in vm.snapshots if one.id == arguments.snapshot), None)
+        if snapshot is None:
+            raise _deleted_meanwhile(vm, "restore")
+        await self._restores.run(context, vm, snapshot)
 
     # --- Deleting --------------------------------------------------------------------------------
 
-    async def delete(self, wanted: DeleteSnapshot, caller: str) -> Task:
-        """Forget a snapshot. Its disks' layers are merged while the machine runs on."""
-        machine = self._inventory.machine(wanted.vm)
-        snapshot = self.find(machine, wanted.snapshot)
-        pools = {disk.id: disk.pool for disk in (snapshot.hardware or machine).disks}
-        arguments = {
-            "id": machine.id,
-            "snapshot": snapshot.id,
-            "gone": [(pools[id], file) for id, file in snapshot.disks.items() if id in pools],
-        }
-        return await self._submit("vm.snapshot.delete", machine, caller, arguments, resumes=True)
+    async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
+        """Delete a snapshot and merge its overlays, while the VM keeps running."""
+        vm = self._inventory.machine(request.vm)
+        snapshot = self.find(vm, request.snapshot)
+        _check_not_temporary(vm, snapshot, "delete")
+        arguments = DeleteSnapshotTask(
+            id=vm.id, snapshot=snapshot.id, gone=_volumes_of(vm, snapshot)
+        )
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+        )
 
-    async def _delete(self, running: TaskContext) -> None:
-        arguments = running.task.arguments
-        machine = self._inventory.machine(arguments["id"])
-        # Off the record first: from here on it cannot be whole.
-        machine = await self._inventory.save(_without(machine, arguments["snapshot"]))
-        file = _memory_file(machine, arguments["snapshot"])
-        await volumes.remove(self._pools.get(machine.pool), file)
-        await self._layers.tidy(machine.id, arguments["gone"], running)
-        await running.commit(result={"id": machine.id, "name": machine.name})
+    async def _delete(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
+        vm = self._inventory.machine(arguments.id)
+        resumed = context.task.attempts > 1
+        if not resumed and all(one.id != arguments.snapshot for one in vm.snapshots):
+            raise _deleted_meanwhile(vm, "delete")
+        await self.remove(context, vm, arguments.snapshot, arguments.gone)
 
-    async def _submit(
-        self,
-        kind: str,
-        machine: Vm,
-        caller: str,
-        arguments: dict[str, Any],
-        *,
-        resumes: bool = False,
-    ) -> Task:
-        return await self._tasks.submit(
-            kind, machine.name, arguments, caller=caller, holds=[machine.id], resumes=resumes
+    async def remove(
+        self, context: TaskContext, vm: Vm, snapshot_id: str, gone: Iterable[tuple[str, str]]
+    ) -> None:
+        """Delete a snapshot or a trash entry of *vm*, whose volumes are *gone*, and end the task.
+
+        Once the record is removed the task is done, whatever becomes of the merge: a task that failed or
+        was cancelled would tell the operator that the snapshot is still there.
+        """
+        for name in pools_of_vm(vm):
+            await self._pools.check(self._pools.get(name))
+        result: JsonObject = {"id": vm.id, "name": vm.name}
+        files = [_memory_file(vm, snapshot_id)]
+        files += state_files.snapshot_copies(vm, snapshot_id).values()
+        # A merge may have renamed its volumes since the task was submitted.
+        current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
+        gone = list(current[0] if current else gone)
+        await self._inventory.modify(vm.id, lambda now: without_snapshot(now, snapshot_id))
+        try:
+            for file in files:
+                await self._remove_file(RemoveFile(pool=vm.pool, file=file))
+            if postponed := await self._layers.tidy(vm.id, gone, context):
+                result["warning"] = f"its space is freed later: {postponed}"
+        except VmError as exc:
+            log.warning("cannot merge overlays now: %s", exc, extra={"vm": vm.name})
+            result["warning"] = f"its space is not freed yet: {exc}"
+            await self._restores.clean_up_later(vm, gone, files)
+        except trio.Cancelled:
+            if context.cancelled:
+                with trio.CancelScope(shield=True):
+                    await self._restores.clean_up_later(vm, gone, files)
+                    late = "it was deleted before the cancellation; a new task frees its space"
+                    await context.commit(result=result | {"warning": late})
+            raise
+        await context.commit(result=result)
+
+
+def _volumes_of(vm: Vm, snapshot: Snapshot) -> tuple[tuple[str, str], ...]:
+    """Pool and name of the volumes that hold the disks of *snapshot*."""
+    return tuple((disk.pool, disk.file) for disk in writable_disks(as_it_was(vm, snapshot)))
+
+
+def _check_not_temporary(vm: Vm, snapshot: Snapshot, verb: str) -> None:
+    if snapshot.temporary:
+        raise VmConflictError(
+            f"cannot {verb} the snapshot {snapshot.name} of {vm.name}",
+            why="an export is reading it, and deletes it afterwards",
+            remedy="wait for the export, or cancel it: novacron task list",
         )
 
 
-def _check_name(machine: Vm, name: str) -> None:
-    for snapshot in machine.snapshots:
-        if snapshot.name.lower() == name.lower():
-            raise VmConflictError(
-                f"{machine.name} has a snapshot {snapshot.name} already",
-                remedy="choose another name, or delete it: "
-                f"novacron vm snapshots {machine.name} --delete {snapshot.name}",
-            )
-
-
-def _memory_file(machine: Vm, snapshot: str) -> str:
-    return f"{volumes.directory_of(machine.id)}/{snapshot}.memory"
-
-
-def as_it_was(machine: Vm, snapshot: Snapshot) -> Vm:
-    """With the disks of the snapshot, which must not be written to. What this host does for it, such as
-    published ports, stays as it is now."""
-    hardware = snapshot.hardware or machine.hardware()
-    ports = {nic.id: nic.publish for nic in machine.nics}
-    disks = [
-        disk.model_copy(update={"file": snapshot.disks[disk.id]}) if disk.kind == "disk" else disk
-        for disk in hardware.disks
-        if disk.kind != "disk" or disk.id in snapshot.disks
-    ]
-    nics = [
-        nic.model_copy(update={"publish": ports.get(nic.id, nic.publish)}) for nic in hardware.nics
-    ]
-    changes = {"disks": tuple(disks), "nics": tuple(nics), "current": snapshot.id}
-    return machine.with_hardware(hardware).model_copy(update=changes)
-
-
-def _without(machine: Vm, id: str) -> Vm:
-    """*machine* without the snapshot with this id; what stood on it stands on what is below."""
-    gone = next((snapshot for snapshot in machine.snapshots if snapshot.id == id), None)
-    if gone is None:
-        return machine
-    rest = tuple(
-        one.model_copy(update={"parent": gone.parent}) if one.parent == id else one
-        for one in machine.snapshots
-        if one.id != id
+def _deleted_meanwhile(vm: Vm, verb: str) -> VmNotFoundError:
+    return VmNotFoundError(
+        f"cannot {verb} the snapshot of {vm.name}",
+        why="an earlier task has deleted the snapshot",
+        remedy=f"`novacron vm snapshots {vm.name}` shows what there is",
     )
-    current = gone.parent if machine.current == id else machine.current
-    return machine.model_copy(update={"snapshots": rest, "current": current})
+
+
+def _memory_file(vm: Vm, snapshot_id: str) -> str:
+    return f"{volumes.directory_of(vm.id)}/{snapshot_id}.memory"

@@ -95,6 +95,8 @@ RULES: dict[str, Rule] = {
     },
     "replica.clone": Rule(Role.OPERATOR, changes=True),
     "replica.delete": Rule(Role.OPERATOR, changes=True),
+    "trash.restore": Rule(Role.OPERATOR, changes=True),
+    "trash.purge": Rule(Role.OPERATOR, changes=True),
     "image.read": Rule(Role.VIEWER),
     "image.import": Rule(Role.OPERATOR, changes=True),
     "pool.check": Rule(Role.OPERATOR, changes=True),

@@ -124,8 +124,14 @@ class Pools:
     """The configured pools of this host."""
 
     def __init__(
-        self, settings: VmSettings, data: DataDirectory, evidence: PoolEvidence | None = None
+        self,
+        settings: VmSettings,
+        data: DataDirectory,
+        evidence: PoolEvidence | None = None,
+        trash_entries: Callable[[str], int] = lambda pool: 0,
     ) -> None:
+        """*trash_entries*: how many entries of the trash take space in the pool of that name."""
+        self._trash_entries = trash_entries
         self._reserved = settings.reserved_disk_bytes
         self._node_identity = data.identity
         self._evidence = evidence
@@ -306,9 +312,17 @@ class Pools:
                 f"there is too little space for {what} in the pool {pool.name}",
                 why=f"it needs {readable(size)}, and of the {readable(free)} that are free "
                 f"{readable(self._reserved)} are kept in reserve",
-                remedy="delete unused images, snapshots or VMs, or use another pool",
+                remedy=self.how_to_free_space(pool),
                 key="vm.reserved_disk_bytes",
             )
+
+    def how_to_free_space(self, pool: Pool) -> str:
+        """The remedy for a full pool."""
+        remedy = "delete unused images, snapshots or VMs, or use another pool"
+        if count := self._trash_entries(pool.name):
+            entries = "1 entry" if count == 1 else f"{count} entries"
+            return f"purge the trash, which has {entries} in this pool (novacron trash list); or {remedy}"
+        return remedy
 
     async def in_thread(self, pool: Pool, function: Callable[[Pool], Result]) -> Result:
         """Run a short blocking *function* on *pool* with a deadline. If it hangs, it is abandoned and takes no

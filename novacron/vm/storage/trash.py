@@ -83,7 +83,12 @@ def vm_of_directory(path: str) -> str | None:
 
 def with_vm(file: str, vm_id: str) -> str:
     """*file* of one VM, once its directory belongs to the VM *vm_id*."""
-    return f"{volumes.directory_of(vm_id)}/{base_name(file)}"
+    return within(volumes.directory_of(vm_id), file)
+
+
+def within(directory: str, file: str) -> str:
+    """*file* of a VM, once the VM's directory is *directory*."""
+    return f"{directory}/{base_name(file)}"
 
 
 async def prepare(pool: Pool) -> None:

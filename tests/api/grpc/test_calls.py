@@ -32,7 +32,14 @@ from tests.api.test_operations import BODIES
 from tests.api.test_streams import MIB, until
 from tests.http.test_http2 import Peer, opened, request
 
-NAMES = {"vm": "web", "replica": "db", "image": "debian-12", "task": TASK_ID, "disk": "data"}
+NAMES = {
+    "vm": "web",
+    "replica": "db",
+    "entry": "3f2a9c1e",
+    "image": "debian-12",
+    "task": TASK_ID,
+    "disk": "data",
+}
 NAMES |= {"snapshot": "before", "key": "api.port"}
 
 

@@ -15,6 +15,7 @@ from novacron.api.operations.answers.node import *  # noqa: F403
 from novacron.api.operations.answers.placement import *  # noqa: F403
 from novacron.api.operations.answers.pools import *  # noqa: F403
 from novacron.api.operations.answers.transfers import *  # noqa: F403
+from novacron.api.operations.answers.trash import *  # noqa: F403
 from novacron.api.operations.answers.trust import *  # noqa: F403
 
 __all__ = ["Answer"]

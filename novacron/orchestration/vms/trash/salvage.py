@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 
 from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
@@ -39,7 +40,7 @@ async def salvage(
             for _ in overlays:
                 base = overlays.get(base.backing_overlay, base)
             disk = Disk(
-                name=top.name.partition(".")[0],
+                name=re.split(r"[._]", top.name)[0],
                 pool=pool_name,
                 file=trash.with_vm(top.name, vm_id),
                 size_bytes=top.size_bytes,

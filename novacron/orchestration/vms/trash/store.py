@@ -25,8 +25,9 @@ from novacron.orchestration.vms.trash.entries import (
 )
 from novacron.orchestration.vms.trash.salvage import salvage
 from novacron.vm.errors import VmNotFoundError
-from novacron.vm.spec import Displaced, DisplacedBy, Image, Vm, new_id
+from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm, new_id
 from novacron.vm.storage import trash, volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pool, Pools
 
 log = logging.getLogger("novacron.trash")
@@ -90,6 +91,18 @@ class TrashStore:
     def count_in(self, pool: str) -> int:
         """How many entries take space in the pool with this name."""
         return sum(pool in pools_of(entry) for entry in self.entries())
+
+    async def any_written(self, disks: Iterable[Disk]) -> bool:
+        """Whether the top overlay of one of *disks*, which QEMU has closed, holds data."""
+        for disk in disks:
+            overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
+            if overlay is not None and overlay.written:
+                return True
+        return False
+
+    async def in_place(self, vm: Vm) -> bool:
+        """Whether *vm* has its directory in each of its pools."""
+        return all([await driver_for(self._pools, name).has_vm(vm.id) for name in pools_of_vm(vm)])
 
     # --- Putting in ------------------------------------------------------------------------------
 

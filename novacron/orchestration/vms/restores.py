@@ -1,0 +1,292 @@
+"""Returning a VM to a snapshot or to an entry of the trash. The state that it leaves goes to the trash."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.orchestration.tasks.queue import TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power_commands import StartTask
+from novacron.orchestration.vms.trash.entries import (
+    displaced_state,
+    entries_of_vm,
+    with_snapshot,
+    without_snapshot,
+)
+from novacron.orchestration.vms.trash.store import TrashStore, announce, pools_of_vm
+from novacron.vm.devices import registry, state_files
+from novacron.vm.devices.registry import writable_disks
+from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import saved_memory
+from novacron.vm.spec import Hardware, Snapshot, Vm, new_id
+from novacron.vm.storage import trash
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+
+MAX_TRASH_ENTRIES_PER_VM: Final = 500
+"""Each is part of the VM's record, which has to fit into a message to another node."""
+
+
+class CleanUpTask(TaskArguments):
+    """Deletes those of the named files that no record needs when it runs, and merges overlays."""
+
+    KIND = "vm.clean_up"
+    id: str
+    gone: tuple[tuple[str, str], ...] = ()
+    files: tuple[str, ...] = ()
+    """Saved memory and copies of state files, in the VM's pool."""
+
+
+class UndoRestore(UndoStep):
+    KIND = "return_to"
+    id: str
+    hardware: Hardware
+    current: str | None
+    wanted: str
+    made: tuple[tuple[str, str], ...]
+    """The overlays that the restore creates."""
+    entry: str = ""
+    """Id of the trash entry for the state that the restore displaces."""
+
+
+class Restores:
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        hypervisor: Hypervisor,
+        power: Power,
+        admission: Admission,
+        tasks: Tasks,
+        layers: Layers,
+        trash_store: TrashStore,
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._hypervisor = hypervisor
+        self._power = power
+        self._admission = admission
+        self._tasks = tasks
+        self._layers = layers
+        self._trash = trash_store
+        tasks.register(CleanUpTask, self._clean_up, despite_rollback=True)
+        tasks.register_undo(UndoRestore, self._roll_back)
+
+    async def check(self, vm: Vm, target: Snapshot) -> None:
+        """Raises VmError: *vm* cannot return to *target* now."""
+        memory = target.memory is not None
+        try:
+            await self._admission.admit(
+                as_it_was(vm, target),
+                Purpose.RESTORE,
+                runs=memory or vm.wanted == "running",
+                saved_memory=memory,
+            )
+        except VmError as exc:
+            if not memory:
+                raise
+            clone = f"novacron vm clone {vm.name} NEW --snapshot {target.name}"
+            remedy = "; ".join(filter(None, (exc.remedy, f"or copy the snapshot's disks: {clone}")))
+            raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
+        if target.displaced is None and len(entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
+            raise VmCapacityError(
+                f"cannot restore {vm.name}",
+                why=f"the trash holds {MAX_TRASH_ENTRIES_PER_VM} of its earlier states, which is the limit",
+                remedy=f"purge them: novacron trash purge --vm {vm.name}; or keep them for less time",
+                key="orchestration.trash_retention",
+            )
+        home = driver_for(self._pools, vm.pool)
+        for file in target.saved_files():
+            if not await home.exists(file):
+                raise VmNotFoundError(
+                    f"cannot restore {vm.name} to {target.name}",
+                    why=f"{file} is missing in the pool {vm.pool}",
+                    remedy="run `novacron pool check`",
+                )
+
+    async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
+        """Return *vm* to *target*, and end the task. An entry of the trash is used up by that."""
+        await self.check(vm, target)
+        lower = as_it_was(vm, target).disks
+        context.progress("preparing its disks")
+        upper = await self._layers.above(vm, lower)
+        restored = as_it_was(vm, target).model_copy(update={"disks": tuple(upper)})
+        undo = UndoRestore(
+            id=vm.id,
+            hardware=vm.hardware(),
+            current=vm.current,
+            wanted=vm.wanted,
+            made=tuple(_volumes(restored)),
+            entry=new_id(),
+        )
+        await context.record_undo(undo)
+        await self._layers.make(lower, upper)
+        await self._power.stop(vm, force=True, within=0)
+
+        copies = state_files.snapshot_copies(vm, undo.entry)
+        await state_files.save(self._pools, vm, copies)
+        entry = None
+        if await self._has_changes(vm, target):
+            entry = displaced_state(vm, undo.entry, self._trash.mark("restore"))
+            entry = entry.model_copy(update={"state_files": copies})
+        wanted = "running" if target.memory is not None else vm.wanted
+        hardware = restored.hardware()
+        restored = await self._inventory.modify(
+            vm.id,
+            lambda now: with_snapshot(now.with_hardware(hardware), entry).model_copy(
+                update={"current": target.id, "wanted": wanted, "restart_needed": False}
+            ),
+        )
+        await state_files.restore(self._pools, restored, target.state_files)
+        await self._start(context, restored, target)
+
+        unused = [] if entry else list(copies.values())
+        if target.displaced is not None:
+            unused += target.saved_files()
+        if unused or not entry or target.displaced is not None:
+            await self.clean_up_later(vm, [] if entry else _volumes(vm), unused)
+        made = [one for one in entries_of_vm(restored) if one.id == undo.entry]
+        kept = {disk.id for disk in hardware.disks}
+        result = {
+            "id": vm.id,
+            "name": vm.name,
+            "snapshot": None if target.displaced else target.name,
+            "removed_disks": [one.name for one in writable_disks(vm) if one.id not in kept],
+            "trash": [one.summary() for one in made],
+        }
+        await self._inventory.modify(
+            vm.id,
+            lambda now: without_snapshot(now, target.id) if target.displaced else now,
+            partial(context.commit, result=result),
+        )
+        for one in made:
+            announce(one)
+
+    async def _start(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
+        if target.memory is not None:
+            context.progress("loading its memory")
+            guest = await self._power.start(vm, incoming=True)
+            memory = self._pools.get(vm.pool).place(target.memory)
+            await saved_memory.load(guest, memory, partial(self._hypervisor.failure, vm.id))
+        elif vm.wanted == "running":
+            context.progress("starting it")
+            await self._power.start(vm)
+
+    async def _has_changes(self, vm: Vm, target: Snapshot) -> bool:
+        """Whether the stopped *vm* holds anything that its current snapshot does not, and that a return to
+        *target* would replace."""
+        base = next((one for one in vm.visible_snapshots() if one.id == vm.current), None)
+        for disk in writable_disks(vm):
+            overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
+            if base is None or overlay is None or overlay.written or disk.id not in base.disks:
+                return True
+            if overlay.backing_overlay != trash.base_name(base.disks[disk.id]):
+                return True
+        if not target.state_files:
+            return False
+        if base is None or not base.state_files:
+            return True
+        saved = state_files.as_saved(vm, base.state_files)
+        for file, copy in zip(registry.state_files(vm), saved, strict=True):
+            if await state_files.read(self._pools, file) != await state_files.read(
+                self._pools, copy
+            ):
+                return True
+        return False
+
+    # --- Rolling back ----------------------------------------------------------------------------
+
+    async def _roll_back(self, undo: UndoRestore) -> None:
+        """A VM that the restore ended is started again, without its memory."""
+        vm = self._inventory.machines.get(undo.id)
+        if vm is None:
+            return
+        await self._trash.available(pools_of_vm(vm))
+        earlier = _volumes(undo.hardware)
+        # A purge runs even while this rollback is due, and may have deleted the earlier state.
+        whole = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
+        if whole and set(_volumes(vm)) == set(undo.made):
+            vm = await self._swap_back(vm, undo)
+        if set(_volumes(vm)) != set(earlier):
+            # The VM has changed since: nothing of it is this task's any more.
+            return
+        if vm.id not in self._power.guests and undo.entry:
+            copies = state_files.snapshot_copies(vm, undo.entry)
+            await state_files.move_back(self._pools, vm, copies)
+        await self.clean_up_later(vm, undo.made)
+        if vm.wanted == "running" and vm.id not in self._power.guests:
+            await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
+
+    async def _swap_back(self, vm: Vm, undo: UndoRestore) -> Vm:
+        await self._power.stop(vm, force=True, within=0)
+        entry = None
+        # The restored guest may have run for long, if the node was killed before the task's end.
+        if await self._trash.any_written(writable_disks(vm)):
+            entry = displaced_state(vm, new_id(), self._trash.mark("rollback"))
+            copies = state_files.snapshot_copies(vm, entry.id)
+            with contextlib.suppress(VmError):  # a rollback must also work in a full pool
+                await state_files.save(self._pools, vm, copies)
+                entry = entry.model_copy(update={"state_files": copies})
+
+        def swap(now: Vm) -> Vm:
+            before = without_snapshot(now, undo.entry).with_hardware(undo.hardware)
+            changes = {"current": undo.current, "wanted": undo.wanted}
+            return with_snapshot(before, entry).model_copy(update=changes)
+
+        vm = await self._inventory.modify(vm.id, swap)
+        if entry is not None:
+            announce(entries_of_vm(vm)[-1])
+        return vm
+
+    # --- Cleaning up -----------------------------------------------------------------------------
+
+    async def clean_up_later(
+        self, vm: Vm, gone: Iterable[tuple[str, str]] = (), files: Iterable[str] = ()
+    ) -> None:
+        """Queue a :class:`CleanUpTask` behind the task that holds *vm*."""
+        arguments = CleanUpTask(id=vm.id, gone=tuple(gone), files=tuple(files))
+        with trio.CancelScope(shield=True):
+            await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
+
+    async def _clean_up(self, context: TaskContext, arguments: CleanUpTask) -> None:
+        vm = self._inventory.machines.get(arguments.id)
+        # A rollback that is still due needs the copies of state files.
+        if vm is not None and self._tasks.pending_rollback(vm.id) is None:
+            await self._trash.available(pools_of_vm(vm))
+            needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
+            for file in set(arguments.files) - needed:
+                await driver_for(self._pools, vm.pool).delete(file)
+            await self._layers.tidy(vm.id, arguments.gone, context)
+        await context.commit()
+
+
+def as_it_was(vm: Vm, snapshot: Snapshot) -> Vm:
+    """*vm* with the hardware and the disks of *snapshot*, which must not be written to. Published ports
+    stay as they are now."""
+    hardware = snapshot.hardware or vm.hardware()
+    ports = {nic.id: nic.publish for nic in vm.nics}
+    writable = {disk.id for disk in writable_disks(hardware)}
+    disks = [
+        disk.model_copy(update={"file": snapshot.disks[disk.id]}) if disk.id in writable else disk
+        for disk in hardware.disks
+        if disk.id not in writable or disk.id in snapshot.disks
+    ]
+    nics = [
+        nic.model_copy(update={"publish": ports.get(nic.id, nic.publish)}) for nic in hardware.nics
+    ]
+    changes = {"disks": tuple(disks), "nics": tuple(nics), "current": snapshot.id}
+    return vm.with_hardware(hardware).model_copy(update=changes)
+
+
+def _volumes(hardware: Hardware) -> list[tuple[str, str]]:
+    return [(disk.pool, disk.file) for disk in writable_disks(hardware)]

@@ -1,0 +1,235 @@
+"""Operations on the trash: list, restore, purge; and the expiry of its entries."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import HostRecords, Put
+from novacron.orchestration.containment import contained
+from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments
+from novacron.orchestration.vms.disks import Disks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.restores import Restores
+from novacron.orchestration.vms.snapshots import Snapshots
+from novacron.orchestration.vms.trash.countdown import Countdown
+from novacron.orchestration.vms.trash.entries import Entry, entries_of_folder
+from novacron.orchestration.vms.trash.revival import Revival
+from novacron.orchestration.vms.trash.store import TrashStore, pools_of
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
+from novacron.vm.spec import new_id
+from novacron.vm.storage import trash
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.trash")
+
+COUNTDOWN_RECORD: Final = "trash_countdown"
+MAX_SWEEP_INTERVAL_SECONDS: Final = 60.0
+MIN_SWEEP_INTERVAL_SECONDS: Final = 0.1
+PURGE_RETRY_SECONDS: Final = 3600.0
+
+
+class RestoreEntryTask(TaskArguments):
+    KIND = "trash.restore"
+    entry: str
+    holder: str
+    """Id of the VM or folder that had the entry when the task was submitted."""
+    new_id: str
+    """For an entry that comes back as a new VM."""
+    name: str | None = None
+
+
+class PurgeEntryTask(TaskArguments):
+    KIND = "trash.purge"
+    entry: str
+    holder: str
+    gone: tuple[tuple[str, str], ...] = ()
+    """Its volumes, which no record names any more when the task is resumed."""
+
+
+class Trash:
+    def __init__(
+        self,
+        records: HostRecords,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        store: TrashStore,
+        snapshots: Snapshots,
+        restores: Restores,
+        disks: Disks,
+        revival: Revival,
+        node_name: str,
+    ) -> None:
+        self._records = records
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self._store = store
+        self._snapshots = snapshots
+        self._restores = restores
+        self._disks = disks
+        self._revival = revival
+        self._node_name = node_name
+        self._countdown = Countdown()
+        self._counted_at: float | None = None
+        self._retry_at: dict[str, float] = {}
+        tasks.register(RestoreEntryTask, self._restore)
+        tasks.register(PurgeEntryTask, self._purge, despite_rollback=True)
+
+    def has(self, reference: str) -> bool:
+        return self._store.has(reference)
+
+    async def list(self) -> JsonObject:
+        """Oldest first."""
+        return {"entries": [await self._view(entry) for entry in self._store.entries()]}
+
+    async def _view(self, entry: Entry) -> JsonObject:
+        view = entry.summary() | {"node": self._node_name, "used_bytes": None}
+        left = self._countdown.seconds_left.get(entry.id)
+        if left is not None and self._counted_at is not None:
+            view["expires_at"] = time.time() + left - (trio.current_time() - self._counted_at)
+        if self._pools.absent(pools_of(entry)) is None:
+            with contextlib.suppress(VmError):
+                view["used_bytes"] = await self._used_bytes(entry)
+        return view
+
+    async def _used_bytes(self, entry: Entry) -> int:
+        folder, used = entry.folder, 0
+        if folder is not None and len(entries_of_folder(folder)) == 1:
+            for name, directory in folder.directories.items():
+                used += await trash.used_bytes(self._pools.get(name), directory)
+            return used
+        for disk in entry.disks:
+            file = disk.file
+            if folder is not None:
+                file = trash.within(folder.directories.get(disk.pool, ""), file)
+            used += await driver_for(self._pools, disk.pool).used_bytes([file])
+        return used
+
+    # --- Restoring -------------------------------------------------------------------------------
+
+    async def restore(self, request: RestoreTrashEntry, caller: str) -> Task:
+        """Raises VmError: there is no such entry, or it cannot come back now."""
+        entry = self._store.find(request.entry)
+        arguments = RestoreEntryTask(
+            entry=entry.id, holder=entry.holder_id, new_id=new_id(), name=request.name
+        )
+        holds = [entry.holder_id]
+        if entry.kind == "vm":
+            await self._revival.check(entry, arguments.new_id, request.name)
+            holds.append(arguments.new_id)
+        elif entry.kind == "disk":
+            await self._disks.check_reattach(entry, request.name)
+        elif request.name is not None:
+            raise VmInvalidError(
+                f"cannot restore the trash entry {entry.id[:8]} under a name",
+                why="it comes back where it was; only a disk or a VM that is gone takes a name",
+                remedy="leave the name out",
+            )
+        elif entry.vm is not None and entry.snapshot is not None:
+            await self._restores.check(entry.vm, entry.snapshot)
+        return await self._tasks.enqueue(
+            arguments, _subject(entry), caller=caller, holds=holds, resumes=True
+        )
+
+    async def _restore(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
+        entry = self._held(arguments.entry, arguments.holder)
+        if entry.kind == "vm":
+            await self._revival.as_vm(context, entry, arguments.new_id, arguments.name)
+        elif entry.kind == "disk":
+            await self._disks.reattach(context, entry, arguments.name)
+        elif entry.folder is not None:
+            await self._revival.as_files(context, entry.folder)
+        else:
+            assert entry.vm is not None
+            assert entry.snapshot is not None
+            await self._restores.run(context, entry.vm, entry.snapshot)
+
+    def _held(self, entry_id: str, holder_id: str) -> Entry:
+        entry = self._store.find(entry_id)
+        if entry.holder_id != holder_id:
+            raise VmConflictError(
+                f"the trash entry {entry.id[:8]} has changed while this task waited",
+                why="an earlier task has deleted its VM, or restored it as a new one",
+                remedy="look at `novacron trash list`, and repeat the command",
+            )
+        return entry
+
+    # --- Purging ---------------------------------------------------------------------------------
+
+    async def purge(self, request: OfTrashEntry, caller: str) -> Task:
+        """Delete an entry for good. Raises VmNotFoundError."""
+        return await self._enqueue_purge(self._store.find(request.entry), caller)
+
+    async def _enqueue_purge(self, entry: Entry, caller: str) -> Task:
+        gone = tuple((disk.pool, disk.file) for disk in entry.disks)
+        arguments = PurgeEntryTask(entry=entry.id, holder=entry.holder_id, gone=gone)
+        return await self._tasks.enqueue(
+            arguments, _subject(entry), caller=caller, holds=[entry.holder_id], resumes=True
+        )
+
+    async def _purge(self, context: TaskContext, arguments: PurgeEntryTask) -> None:
+        # A resumed task may have removed the record, and not yet the files.
+        if context.task.attempts == 1 or self._store.has(arguments.entry):
+            entry = self._held(arguments.entry, arguments.holder)
+            log.info("purging the %s", entry.describe())
+        if (vm := self._inventory.machines.get(arguments.holder)) is not None:
+            await self._snapshots.remove(context, vm, arguments.entry, arguments.gone)
+            return
+        with trio.CancelScope(shield=True):
+            if (folder := self._store.folders.get(arguments.holder)) is not None:
+                await self._store.purge(folder, arguments.entry)
+            await context.commit(result={"entry": arguments.entry})
+
+    # --- Expiry ----------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Purge entries when their time is over."""
+        for body in await self._records.load(COUNTDOWN_RECORD):
+            self._countdown = Countdown.model_validate_json(body)
+        retention = self._store.retention_seconds
+        interval = min(MAX_SWEEP_INTERVAL_SECONDS, max(MIN_SWEEP_INTERVAL_SECONDS, retention / 10))
+        last_clock: float | None = None
+        while True:
+            with contained("look for unrecorded directories in the trash"):
+                await self._store.adopt_unrecorded()
+            now, clock = trio.current_time(), time.time()
+            entries, before = self._store.entries(), self._countdown
+            self._countdown = before.advanced(
+                {entry.id: entry.displaced.expires_at - clock for entry in entries},
+                0.0 if self._counted_at is None else now - self._counted_at,
+                None if last_clock is None else clock - last_clock,
+                retention,
+            )
+            self._counted_at, last_clock = now, clock
+            self._retry_at = {id: at for id, at in self._retry_at.items() if at > now}
+            if self._countdown != before:
+                with contained("save the trash's countdown"):
+                    body = self._countdown.model_dump_json()
+                    await self._records.apply(Put(COUNTDOWN_RECORD, "node", None, body))
+            for entry in entries:
+                if self._is_due(entry):
+                    self._retry_at[entry.id] = now + PURGE_RETRY_SECONDS
+                    with contained("purge an expired trash entry", _subject(entry)):
+                        await self._enqueue_purge(entry, "")
+            await trio.sleep(interval)
+
+    def _is_due(self, entry: Entry) -> bool:
+        if self._countdown.seconds_left[entry.id] > 0 or entry.id in self._retry_at:
+            return False
+        move = entry.vm.move if entry.vm and not entry.folder else None
+        migrating = move is not None and move.state != "arrived"
+        return not migrating and self._pools.absent(pools_of(entry)) is None
+
+
+def _subject(entry: Entry) -> str:
+    return entry.vm.name if entry.vm else "orphaned files"
