@@ -245,10 +245,7 @@ class Parts:
         return self.trash_store.count_in(pool)
 
     def _other_image_users(self, image: Image) -> list[str]:
-        running = self.power.running()
-        in_qemu = [vm.name for vm in running if image.id in self.hypervisor.open_images(vm)]
-        only_in_qemu = sorted(set(in_qemu) - set(self.inventory.users(image.id)))
-        return only_in_qemu + self.replica_index.users(image) + self.trash_store.image_users(image)
+        return self.replica_index.users(image) + self.trash_store.image_users(image)
 
     def _changed(self, guest: Guest) -> None:
         self.power.publish_state(guest)

@@ -206,16 +206,9 @@ class Hypervisor:
 
     async def hardware(self, machine: Vm) -> Hardware:
         """The hardware of the running *machine*, with its current disks."""
-        return await trio.to_thread.run_sync(self._read_hardware, machine)
-
-    def open_images(self, vm: Vm) -> set[str]:
-        """Ids of the images that the QEMU of *vm* uses, whatever its spec says now. Reads a small file."""
-        return registry.required_images(self._read_hardware(vm))
-
-    def _read_hardware(self, machine: Vm) -> Hardware:
         path = self.directory(machine.id) / HARDWARE
         try:
-            found = Hardware.model_validate_json(path.read_bytes())
+            found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
         except (OSError, ValueError):
             return machine.hardware()
         # Snapshots and resizes change these without a restart.
