@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from novacron.orchestration.migration.offer import Offer
-from novacron.vm.devices.registry import required_images
+from novacron.vm.devices.registry import drive_of, required_images
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
@@ -77,7 +77,7 @@ class Adaptation:
         sizes = {image.id: image.file_bytes for image in self._offer.images}
         found = {}
         for disk in self._offer.machine.disks:
-            if disk.kind == "disk" and disk.pool not in self.stays:
+            if drive_of(disk).writable and disk.pool not in self.stays:
                 # Without its image here it is copied whole.
                 alone = here[disk.id].image is None and disk.id not in self._offer.above
                 below = sizes.get(disk.image or "", 0) if alone else 0
@@ -131,7 +131,7 @@ class Adaptation:
             changes = {"file": image_file(image), "pool": image.pool} if image else {}
             return disk.model_copy(update={**changes, "image": image.id if image else None})
         changes = {"pool": self.pool(disk.pool)}
-        if disk.kind == "disk":
+        if drive_of(disk).writable:
             machine = self._offer.machine
             if not machine.snapshots:
                 changes["file"] = volumes.new_name(machine.id, disk.name, self._offer.move)

@@ -50,6 +50,7 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
@@ -304,7 +305,7 @@ class MigrationDestination:
             same = [
                 disk.name
                 for disk in vm.disks
-                if disk.kind == "disk" and (disk.image or disk.id in offer.above)
+                if drive_of(disk).writable and (disk.image or disk.id in offer.above)
             ]
             arrival.prepare_response = PrepareResponse(
                 changes_only=tuple(same),

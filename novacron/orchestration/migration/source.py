@@ -54,7 +54,7 @@ from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.power import Power, check_here
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.vm.devices.registry import migration_blockers
+from novacron.vm.devices.registry import drive_of, migration_blockers, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
@@ -217,7 +217,7 @@ class MigrationSource:
         files, above = await transfer.snapshot_files(self._pools, vm, images)
         used_bytes, stands_on = {}, {}
         for disk in vm.disks:
-            if disk.kind == "disk":
+            if drive_of(disk).writable:
                 driver, image = driver_for(self._pools, disk.pool), known.get(disk.image or "")
                 used_bytes[disk.id] = await driver.used_bytes([disk.file])
                 if image is not None and await transfer.is_directly_on(self._pools, disk, image):
@@ -242,7 +242,7 @@ class MigrationSource:
 
     async def _page_indexes(self, offer: Offer) -> dict[str, Path]:
         """Those of the images below the running VM's disks, by image id."""
-        used = {disk.image for disk in offer.machine.disks if disk.kind == "disk"}
+        used = {disk.image for disk in writable_disks(offer.machine)}
         return {
             image.id: index
             for image in offer.images

@@ -12,6 +12,7 @@ from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.sharing import POOL_IDENTITY, IdentityRequest
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.devices.registry import drive_of
 from novacron.vm.storage.images import image_file
 from novacron.vm.storage.volumes import directory_of
 
@@ -35,7 +36,7 @@ class NodeEvidence:
             if image.pool == pool
         }
         for vm in self._inventory.machines.values():
-            if not any(disk.pool == pool and disk.kind == "disk" for disk in vm.disks):
+            if not any(disk.pool == pool and drive_of(disk).writable for disk in vm.disks):
                 continue
             arriving = vm.move is not None and vm.move.state == "arriving"
             active = {task.kind for task in self._tasks.active(vm.id)}

@@ -14,6 +14,7 @@ from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power, check_here
 from novacron.record import Record
+from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import live_layers
@@ -83,7 +84,7 @@ class Layers:
         try:
             await guest.reached(START_DEADLINE)
             # Before the guest resumes: it must not write to a volume that the record does not name.
-            disks = [disk for disk in self._inventory.machine(id).disks if disk.kind == "disk"]
+            disks = writable_disks(self._inventory.machine(id))
             for pool in {disk.pool for disk in disks}:
                 written = [disk.file for disk in disks if disk.pool == pool]
                 owner = _Owner(self._inventory, id, pool, guest)
@@ -110,7 +111,7 @@ class Layers:
         """*disks* with the names of new overlays."""
         return [
             disk.model_copy(update={"file": new_name(vm.id, disk.name)})
-            if disk.kind == "disk"
+            if drive_of(disk).writable
             else disk
             for disk in disks
         ]
@@ -121,7 +122,7 @@ class Layers:
     async def make(self, disks: Iterable[Disk], overlays: Iterable[Disk]) -> None:
         """Create the volumes of *overlays*, each backed by that of its disk."""
         for disk, overlay in zip(disks, overlays, strict=True):
-            if disk.kind == "disk":
+            if drive_of(disk).writable:
                 await driver_for(self._pools, disk.pool).create_overlay(overlay.file, disk.file)
 
     async def prepare(self, task: TaskContext, vm: Vm) -> list[OverlaySwitch]:

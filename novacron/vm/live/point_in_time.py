@@ -17,6 +17,7 @@ import trio
 
 from novacron.record import Record
 from novacron.unix_sockets import connect
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import mirroring
@@ -48,7 +49,7 @@ class View(Record):
 
 def written(machine: Vm) -> list[Disk]:
     """Its disks but for media and the seed."""
-    return [disk for disk in machine.disks if disk.kind == "disk"]
+    return writable_disks(machine)
 
 
 async def fingerprint(pools: Pools, machine: Vm) -> str:

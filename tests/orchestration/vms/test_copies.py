@@ -5,7 +5,14 @@ import contextlib
 import pytest
 import trio
 
-from novacron.orchestration.requests import AddDisk, CloneVm, DeleteVm, EditVm, RemoveDisk
+from novacron.orchestration.requests import (
+    AddDisk,
+    CloneVm,
+    DeleteSnapshot,
+    DeleteVm,
+    EditVm,
+    RemoveDisk,
+)
 from novacron.vm.cloud_init.seed import instance_id, seed_image
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import cdroms, writable_disks
@@ -74,6 +81,38 @@ async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
         copy = parts.inventory.machine("copy")
         assert [disk.name for disk in writable_disks(copy)] == ["root", "data"]
         assert await state_files.read_all(parts.pools, copy, {}) == state
+
+
+async def test_a_clone_of_a_snapshot_has_its_uefi_variables(host):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False, firmware="uefi")
+        then = await state_files.read_all(parts.pools, vm, {})
+        await take(parts, "clean")
+        await state_files.write_all(parts.pools, vm, {"uefi-variables.fd": b"later"})
+        request = CloneVm(vm="web", name="copy", snapshot="clean")
+        await ended(parts, await parts.machines.clone(request, "test"))
+        assert await state_files.read_all(parts.pools, parts.inventory.machine("copy"), {}) == then
+
+
+async def test_nothing_is_deleted_or_merged_under_an_export(host):
+    async with host.running() as parts:
+        await create(parts, "web", start=False)
+        await take(parts, "older")
+
+        async def delete(name):
+            request = DeleteSnapshot(vm="web", snapshot=name)
+            await ended(parts, await parts.machines.delete_snapshot(request, "test"))
+
+        async with contextlib.aclosing(parts.machines.send("web", "test")) as chunks:
+            await anext(chunks)
+            before = layers(parts)
+            await delete("older")
+            with pytest.raises(VmConflictError):
+                await delete(parts.inventory.machine("web").snapshots[0].id)
+            assert layers(parts) == before
+            assert b"QFI\xfb" in b"".join([chunk async for chunk in chunks])
+        await idle(parts)
+        assert len(layers(parts)) == 1
 
 
 async def test_the_snapshot_of_an_export_does_not_outlive_a_crash(host):
