@@ -230,6 +230,10 @@ class Hypervisor:
         """Let QEMU, which may run as another user, write to files that were made since it started."""
         await self._launcher.admit(*paths)
 
+    async def admit_volume(self, pool: str, name: str) -> None:
+        """:meth:`admit` the files of a new volume."""
+        await self.admit(*driver_for(self._pools, pool).host_files(name))
+
     async def find(self) -> dict[str, Process]:
         """Every QEMU of this host that runs, by the id of its VM, whoever started it. Where a VM migrates
         between two nodes of one host, each has its own, and this node's is the one returned."""

@@ -168,3 +168,15 @@ async def a_state_file_is_replaced_whole(driver, image):
     for content in (b"the first", b"next"):
         await driver.write_file(name, content)
         assert await driver.read_file(name) == content
+
+
+@case
+async def saved_memory_is_read_as_it_was_written(driver, image):
+    name = f"{directory_of(VM)}/1.memory"
+    await driver.create_vm(VM)
+    with pytest.raises(VmNotFoundError):
+        await driver.open_file(name)
+    with await driver.open_file(name, create=True) as file:
+        file.write(CONTENT)
+    with await driver.open_file(name) as file:
+        assert file.read() == CONTENT

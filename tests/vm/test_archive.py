@@ -20,6 +20,7 @@ from novacron.vm.cloud_init.seed import seed_image
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm, new_id
 from novacron.vm.storage import volumes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.incoming import receive
 from novacron.vm.storage.pools import Pools
 from tests.vm.disk_files import (
@@ -40,11 +41,11 @@ async def _machine(pools: Pools, tmp_path: Path) -> tuple[Vm, dict[str, Image]]:
     (tmp_path / "vmlinuz").write_bytes(b"kernel" * 1000)
     kernel = await imported(pools, tmp_path / "vmlinuz", kind="boot")
     id = new_id()
-    root = volumes.first_file(id, "root")
-    await volumes.clone_image(pools, image, pool, root, 16 * MIB)
+    root = volumes.new_name(id, "root")
+    await driver_for(pools, "local").create_from_image(root, image, 16 * MIB)
     write(pool.place(root), 4 * MIB, 65536, 1)
-    layer = volumes.next_file(root)
-    await volumes.new_layer(pools, pool, root, layer)
+    layer = volumes.new_name(id, "root")
+    await driver_for(pools, "local").create_overlay(layer, root)
     write(pool.place(layer), 4 * MIB, 65536, 2)
     disk = Disk(name="root", file=layer, size_bytes=16 * MIB, slot=10, image=image.id)
     machine = Vm(

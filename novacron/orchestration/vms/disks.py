@@ -194,8 +194,7 @@ class Disks:
         # Too late to cancel: a guest that has got the disk may refuse to release it.
         with trio.CancelScope(shield=True):
             if guest is not None:
-                driver = driver_for(self._pools, disk.pool)
-                await self._hypervisor.admit(*driver.host_files(disk.file))
+                await self._hypervisor.admit_volume(disk.pool, disk.file)
                 await hot_plug.plug(self._hypervisor, guest, vm, disk)
             await self._commit(context, vm, disk, change)
 

@@ -116,9 +116,6 @@ class Layers:
             for disk in disks
         ]
 
-    async def free_file(self, vm: Vm, pool: object, disk: str) -> str:
-        return new_name(vm.id, disk)
-
     async def make(self, disks: Iterable[Disk], overlays: Iterable[Disk]) -> None:
         """Create the volumes of *overlays*, each backed by that of its disk."""
         for disk, overlay in zip(disks, overlays, strict=True):
@@ -146,7 +143,7 @@ class Layers:
         if (guest := self._power.guests.get(vm.id)) is not None:
             for driver, current, overlay in switches:
                 await driver.prepare(current, guest)
-                await self._hypervisor.admit(*driver.host_files(overlay))
+                await self._hypervisor.admit_volume(driver.pool.name, overlay)
         return switches
 
     async def _discard(self, step: DiscardOverlays) -> None:

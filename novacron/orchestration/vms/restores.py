@@ -176,8 +176,8 @@ class Restores:
         if target.memory is not None:
             context.progress("loading its memory")
             guest = await self._power.start(vm, incoming=True)
-            memory = self._pools.get(vm.pool).place(target.memory)
-            await saved_memory.load(guest, memory, partial(self._hypervisor.failure, vm.id))
+            failure = partial(self._hypervisor.failure, vm.id)
+            await saved_memory.load(guest, driver_for(self._pools, vm.pool), target.memory, failure)
         elif vm.wanted == "running":
             context.progress("starting it")
             await self._power.start(vm)

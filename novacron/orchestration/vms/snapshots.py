@@ -165,7 +165,8 @@ class Snapshots:
             size = vm.memory_bytes
             saved = await saved_memory.save(
                 guest,
-                self._pools.get(vm.pool).place(snapshot.memory),
+                driver_for(self._pools, vm.pool),
+                snapshot.memory,
                 capture,
                 lambda part: context.progress("saving its memory", int(part * size), size, "bytes"),
             )

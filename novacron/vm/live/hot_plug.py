@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from pathlib import Path
 
 import trio
 
@@ -11,7 +10,7 @@ from novacron.vm.devices.cdrom import emptied
 from novacron.vm.devices.registry import cdroms, drive_of
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live.live_layers import LOOK, SLOW, open_files
+from novacron.vm.live.live_layers import LOOK, SLOW
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
@@ -79,12 +78,6 @@ async def _eject(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list[Disk
         await guest.execute("eject", {"id": drive_of(drive).device_id, "force": True})
         await _forget(guest, drive)
         await hypervisor.record_drive(vm, drive.id, emptied(drive, vm.pool))
-
-
-async def grow(guest: Guest, path: Path, size: int) -> None:
-    """Make the disk that is written at *path* larger; the guest is told."""
-    node = (await open_files(guest)).node(path)
-    await guest.execute("block_resize", {"node-name": node, "size": size}, within=SLOW)
 
 
 async def _has(guest: Guest, disk: Disk) -> bool:

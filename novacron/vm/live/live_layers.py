@@ -6,15 +6,12 @@ A guest that the node has paused is marked in its directory, so that a node that
 from __future__ import annotations
 
 import contextlib
-import os
-from collections.abc import Mapping, Sequence
-from pathlib import Path
+from collections.abc import Sequence
 
 import trio
 
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.storage import block_nodes
 from novacron.vm.storage.driver import OverlaySwitch
 
 LOOK = 0.05
@@ -24,7 +21,7 @@ SLOW = 60.0
 MARK = "held"
 
 
-# --- Standing still ----------------------------------------------------------------------------------
+# --- Pausing -----------------------------------------------------------------------------------------
 
 
 async def hold(guest: Guest) -> bool:
@@ -57,22 +54,7 @@ async def let_go(guest: Guest) -> None:
         await guest.execute("stop", within=SLOW)
 
 
-# --- Layers ------------------------------------------------------------------------------------------
-
-
-class OpenFiles:
-    """The disk files that a QEMU has open."""
-
-    def __init__(self, nodes: Mapping[str, str]) -> None:
-        self._nodes = nodes
-
-    def node(self, path: Path) -> str | None:
-        """QEMU's node name for the file; None: it is not open."""
-        return self._nodes.get(os.path.normpath(path))
-
-
-async def open_files(guest: Guest) -> OpenFiles:
-    return OpenFiles(await block_nodes.open_files(guest))
+# --- Overlays ----------------------------------------------------------------------------------------
 
 
 async def put_on(guest: Guest, switches: Sequence[OverlaySwitch]) -> None:

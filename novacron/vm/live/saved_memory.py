@@ -5,9 +5,6 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Awaitable, Callable
-from functools import partial
-from pathlib import Path
-from typing import BinaryIO
 
 import trio
 
@@ -17,6 +14,7 @@ from novacron.vm.live import memory_file
 from novacron.vm.live.live_layers import LOOK, SLOW, hold, let_go
 from novacron.vm.live.migration import STALL_SECONDS
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.qemu_img import Progress
 
 NAME = "memory"
@@ -33,9 +31,13 @@ class Saved(Record):
 
 
 async def save(
-    guest: Guest, path: Path, between: Callable[[], Awaitable[None]], progress: Progress | None
+    guest: Guest,
+    driver: PoolDriver,
+    name: str,
+    between: Callable[[], Awaitable[None]],
+    progress: Progress | None,
 ) -> Saved:
-    """Save the guest's memory to the new file *path*. It runs on meanwhile, and stands still only for
+    """Save the guest's memory to the new volume *name*. It runs on meanwhile, and stands still only for
     what it wrote last and for *between*, which sees its disks as its memory does.
 
     Where this fails or is cut off, :func:`let_go` sees to the guest.
@@ -46,7 +48,7 @@ async def save(
     """
     await guest.freezer.check_thawed()
     held = await hold(guest)
-    with await trio.to_thread.run_sync(_create, path) as file:
+    with await driver.open_file(name, create=True) as file:
         async with memory_file.copying(guest, NAME, memory_file.to_file, file) as copy:
             try:
                 await _set(guest, stop_between=True)
@@ -66,10 +68,6 @@ async def save(
             await copy.done.wait()
             _check_written(guest, copy.error)
         return Saved(os.fstat(file.fileno()).st_size, paused)
-
-
-def _create(path: Path) -> BinaryIO:
-    return open(path, "xb", buffering=0, opener=partial(os.open, mode=0o600))
 
 
 def _check_written(guest: Guest, error: OSError | None) -> None:
@@ -108,14 +106,14 @@ async def _until(guest: Guest, status: str, running: bool, progress: Progress | 
         await trio.sleep(LOOK if running and memory.get("dirty-sync-count", 0) < 2 else PAUSE_LOOK)
 
 
-async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
-    """Give a QEMU that waits for it the memory in *path*, and resume the guest.
+async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[], str]) -> None:
+    """Give a QEMU that waits for it the memory in the volume *name*, and resume the guest.
 
     Raises VmUnavailableError: QEMU cannot use it and has ended. *failure* tells what it said.
     """
     copy = None
     try:
-        with await trio.to_thread.run_sync(lambda: path.open("rb", buffering=0)) as file:
+        with await driver.open_file(name) as file:
             async with memory_file.copying(guest, NAME, memory_file.from_file, file) as copy:
                 await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
                 await _until_loaded(guest)
@@ -126,7 +124,7 @@ async def load(guest: Guest, path: Path, failure: Callable[[], str]) -> None:
         if copy is not None and copy.error is not None:
             raise VmUnavailableError(
                 f"cannot read the saved memory of {guest.name}",
-                why=f"{path}: {copy.error.strerror}",
+                why=f"{name}: {copy.error.strerror}",
                 remedy="check the disk of its pool",
             ) from exc
         if guest.ended.is_set():

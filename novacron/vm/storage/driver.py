@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, ClassVar, Protocol
+from typing import Any, BinaryIO, ClassVar, Protocol
 
 from novacron.record import Record
 from novacron.vm.spec import Image
@@ -229,6 +229,11 @@ class PoolDriver(ABC):
 
         Raises VmInvalidError: the length is wrong, or its data is elsewhere.
         """
+
+    @abstractmethod
+    async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
+        """A large state file, such as saved memory, unbuffered. With *create* it is new and written in place: the
+        caller deletes it if that fails. Raises VmNotFoundError."""
 
     @abstractmethod
     async def read_file(self, name: str) -> bytes:

@@ -17,7 +17,6 @@ import signal
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import trio
 
@@ -269,13 +268,6 @@ async def _read(stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progr
 # --- What is done with it -------------------------------------------------------------------------
 
 
-async def information(path: Path, format: str, *, what: str) -> dict[str, Any]:
-    """qemu-img's information about the file alone, without its backing files. Also of a disk in use."""
-    text = await run("info", "-U", "--output=json", "-f", format, path, what=what, bounds=STRANGERS)
-    found: dict[str, Any] = json.loads(text)
-    return found
-
-
 async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
     """A description of the qcow2 file's damage, or an empty text. Clusters that are merely lost do no
     harm."""
@@ -306,16 +298,6 @@ async def data(path: Path, format: str, *, what: str) -> list[tuple[int, int]]:
     if len(text) >= MOST_OUTPUT:
         return [(0, 1 << 62)]  # so many pieces that nobody lists them
     return [(one["start"], one["length"]) for one in json.loads(text) if not one["zero"]]
-
-
-async def chain(path: Path, *, what: str) -> list[dict[str, Any]]:
-    """The same of the qcow2 file and of all that it stands on, topmost first."""
-    text = await run(
-        "info", "-U", "--output=json", "--backing-chain", "-f", "qcow2", path,
-        what=what, bounds=STRANGERS,
-    )  # fmt: skip
-    found: list[dict[str, Any]] = json.loads(text)
-    return found
 
 
 async def create(path: Path, size: int, *, backing: str = "", format: str = "", what: str) -> None:

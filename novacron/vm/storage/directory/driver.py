@@ -11,14 +11,14 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Collec
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import trio
 
 from novacron.durable import fsync_directory
 from novacron.text import readable
 from novacron.units import MIB
-from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage import block_nodes, qemu_img
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
@@ -384,6 +384,21 @@ class DirectoryDriver(PoolDriver):
             await rename(str(await self._image_path(image)), format=image.format)
             await self._pools.require(self.pool, image.file_bytes, f"a copy of image {image.name}")
             await qemu_img.rebase(path, "", format="", what=what)
+
+    async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
+        def open_it() -> BinaryIO:
+            opener = partial(os.open, mode=0o600)
+            return open(self.pool.place(name), "xb" if create else "rb", 0, opener=opener)
+
+        if create:
+            await self._pools.check(self.pool)
+        try:
+            with files.pool_errors(self.pool):
+                return await trio.to_thread.run_sync(open_it)
+        except VmUnavailableError:
+            if create or await self.exists(name):
+                raise
+            raise chains.missing(self.pool, name) from None
 
     async def read_file(self, name: str) -> bytes:
         try:

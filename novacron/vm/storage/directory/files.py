@@ -6,7 +6,7 @@ import contextlib
 import errno
 import os
 import shutil
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -20,13 +20,19 @@ from novacron.vm.storage.pools import Pool, Pools, publish
 @contextlib.asynccontextmanager
 async def changing(pools: Pools, pool: Pool) -> AsyncIterator[None]:
     """:meth:`Pools.changing`, with the file system's errors as errors of the pool."""
-    try:
+    with pool_errors(pool):
         async with pools.changing(pool):
             yield
+
+
+@contextlib.contextmanager
+def pool_errors(pool: Pool) -> Iterator[None]:
+    try:
+        yield
     except OSError as exc:
         full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
         raise (VmCapacityError if full else VmUnavailableError)(
-            f"cannot write to the pool {pool.name}",
+            f"cannot use the pool {pool.name}",
             why=f"{exc.filename or pool.path}: {exc.strerror}",
             remedy="free space there, then try again" if full else "run `novacron pool check`",
         ) from exc

@@ -1,0 +1,47 @@
+"""Orchestration names volumes; only a pool's driver knows where and how they are stored."""
+
+from __future__ import annotations
+
+import ast
+
+from tests.architecture.tree import ROOT, python_files
+
+STORAGE_INTERNALS = ("novacron.vm.storage.directory", "novacron.vm.storage.qemu_img")
+DISK_PATHS = {"host_files", "machine_directory", "new_place", "place", "path", "machines", "images"}
+HOLDERS = ("pool", "home", "hypervisor", "driver")
+REPORT_DIRECTORIES = {"doctor/pools.py", "pools/service.py"}
+"""They tell operators of a pool's own directory."""
+
+
+def disk_paths(source: str) -> list[int]:
+    """The lines that take a path from a pool, a driver or the hypervisor, or import storage's internals."""
+    lines = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ImportFrom):
+            names = [f"{node.module}.{alias.name}" for alias in node.names]
+            lines += [node.lineno for name in names if name.startswith(STORAGE_INTERNALS)]
+        elif isinstance(node, ast.Attribute) and node.attr in DISK_PATHS:
+            holder = ast.unparse(node.value)
+            if holder.endswith(HOLDERS) or "pools.get(" in holder or "driver_for(" in holder:
+                lines.append(node.lineno)
+    return lines
+
+
+def test_the_search_finds_each_way_to_a_path() -> None:
+    ways = [
+        "self._pools.get(vm.pool).place(file)",
+        "self._hypervisor.path(disk)",
+        "pool.machines / id",
+        "from novacron.vm.storage import qemu_img",
+    ]
+    assert sorted(disk_paths("\n".join([*ways, "self._inventory.machines"]))) == [1, 2, 3, 4]
+
+
+def test_orchestration_handles_no_disk_path() -> None:
+    found = [
+        f"{path}:{line}"
+        for path in python_files("novacron")
+        if path.parts[1] == "orchestration" and "/".join(path.parts[2:]) not in REPORT_DIRECTORIES
+        for line in disk_paths((ROOT / path).read_text())
+    ]
+    assert found == []
