@@ -15,7 +15,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import CreateVm, Execute, RestoreSnapshot, TakeSnapshot
+from novacron.orchestration.requests import CreateVm, Execute, OfTrashEntry, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.swarm import Swarm
 from tests.orchestration.twins import Switchboard
 from tests.vm.launching import end_processes
@@ -173,3 +173,10 @@ async def take(parts, name, **more):
 async def restore(parts, name):
     wanted = RestoreSnapshot(vm="web", snapshot=name)
     return await ended(parts, await parts.machines.restore(wanted, "test"))
+
+
+async def empty_trash(parts):
+    """Purge every entry, and wait until their space is freed."""
+    await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
+    for entry in parts.trash_store.entries():
+        await ended(parts, await parts.trash.purge(OfTrashEntry(entry=entry.id), "test"))

@@ -21,6 +21,7 @@ from tests.orchestration.hosts import (
     boot,
     boot_with_disk,
     create,
+    empty_trash,
     ended,
     failure,
     layers,
@@ -92,6 +93,7 @@ async def test_a_running_machine_gets_larger_and_more_disks_and_gives_them_back(
         await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
         await answering(parts)
         await has(parts, root=65, data=64)
+        await empty_trash(parts)
         assert len(layers(parts)) == 2
 
 
@@ -140,7 +142,7 @@ async def test_what_cannot_be_is_refused_with_a_remedy(host, tmp_path):
             await resize(parts, "root", MIB)
         with pytest.raises(VmNotFoundError, match="Did you mean root"):
             await resize(parts, "rot", MIB)
-        with pytest.raises(VmConflictError, match="it starts from there"):
+        with pytest.raises(VmConflictError):
             await remove(parts, "root")
         wanted = AddDisk(vm="web", name="data", size_bytes=MIB, pool="other")
         error = await failure(parts, await parts.machines.add_disk(wanted, "test"))

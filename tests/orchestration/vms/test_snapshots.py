@@ -25,6 +25,7 @@ from tests.orchestration.hosts import (
     answering,
     boot_with_disk,
     create,
+    empty_trash,
     ended,
     failure,
     layers,
@@ -80,8 +81,8 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
             assert await read(parts) == [text, text]
             assert (await shell(parts, "memory check")).startswith("good")
             await write(parts, "lost")
-        await idle(parts)
-        # What was written after a restore is gone with the next one; what the snapshots need is there.
+        assert len(parts.trash_store.entries()) == 3
+        await empty_trash(parts)
         assert len(layers(parts)) == 3
         shown = (await parts.machines.view("web"))["snapshots"]
         assert [(one["name"], one["current"]) for one in shown] == [
@@ -94,6 +95,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         await restore(parts, "second")
         assert await read(parts) == ["two", "two"]
         await delete(parts, "second")
+        await empty_trash(parts)
         assert len(layers(parts)) == 1
         await write(parts, "four")
         assert await read(parts) == ["four", "four"]
@@ -136,6 +138,7 @@ async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(h
         await delete(parts, "stopped")
         await delete(parts, "disks")
         assert state(parts, "web")["state"] == "stopped"
+        await empty_trash(parts)
         assert len(layers(parts)) == 1
 
 
@@ -313,4 +316,5 @@ async def test_a_node_that_is_killed_while_it_takes_or_restores_a_snapshot_costs
             await idle(parts)
             assert state(parts, "web")["state"] == "running", moment
             assert await read(parts) == ["kept", "kept"], moment
+            await empty_trash(parts)
             assert len(layers(parts)) == 2, moment

@@ -63,7 +63,7 @@ class TrashStore:
         """Oldest first."""
         found = [one for vm in self._inventory.machines.values() for one in entries_of_vm(vm)]
         found += [one for folder in self._folders.values() for one in entries_of_folder(folder)]
-        # A fail-over that was undone leaves a VM's entries both with the VM and in a folder: once is enough.
+        # Until the record of a VM that has moved to the trash is dropped, both have its entries.
         unique = {entry.id: entry for entry in reversed(found)}
         return sorted(unique.values(), key=lambda entry: entry.created_at)
 
