@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -45,13 +46,13 @@ class Sandbox(Record):
     read_write: tuple[Path, ...] = ()
 
 
-class Device:
+class Device(ABC):
     """One device of a VM. The defaults describe a device that needs nothing from its host."""
 
-    def validate(self) -> None:
+    def validate(self) -> None:  # noqa: B027
         """Raises VmInvalidError: no host could run this device. Pure."""
 
-    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
         """Raises VmError: this host lacks something that the device needs."""
 
     def pci_slots(self) -> Sequence[int]:
@@ -62,6 +63,7 @@ class Device:
         """Additions to QEMU's ``-machine`` option."""
         return ()
 
+    @abstractmethod
     def options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
@@ -71,7 +73,6 @@ class Device:
         Saved memory and live migration need the same guest-visible devices, so what a released
         version produced for a spec must not change.
         """
-        raise NotImplementedError
 
     async def open_descriptor(self, bridges: Bridges) -> int | None:
         """Open what the confined QEMU cannot open itself. The caller closes it."""
@@ -91,7 +92,7 @@ class Device:
         """Why another node could not be given this device; empty if it can."""
         return ""
 
-    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:  # noqa: B027
         """Create or replace the files that follow from the spec alone, except in *skip_pools*."""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
@@ -31,13 +32,13 @@ class Drive(Device):
         """Why the VM cannot do without it; empty if it can."""
         return ""
 
+    @abstractmethod
     def copied_to(self, vm_id: str, pool: str) -> Disk | None:
         """This drive in a new VM that keeps its files in *pool*; None if a copy leaves it out."""
-        raise NotImplementedError
 
+    @abstractmethod
     def frontend(self) -> dict[str, Any]:
         """The arguments of ``-device`` and ``device_add``."""
-        raise NotImplementedError
 
     def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
         """The arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""

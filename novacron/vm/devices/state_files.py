@@ -59,11 +59,6 @@ async def move_back(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
         await trio.to_thread.run_sync(_rename, pool.place(copy.file), pool.place(current.file))
 
 
-async def remove(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
-    for file in copies.values():
-        await driver_for(pools, vm.pool).delete(file)
-
-
 async def read_all(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> dict[str, bytes]:
     """The content of each state file by its name; see :func:`as_saved`."""
     return {file.name: await read(pools, file) for file in as_saved(vm, copies)}

@@ -11,6 +11,7 @@ from typing import Literal
 
 from novacron.component import JsonObject
 from novacron.record import Record
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.spec import Disk, Displaced, Snapshot, Stored, Vm
 
 Kind = Literal["state", "disk", "vm", "files"]
@@ -115,7 +116,7 @@ def displaced_state(vm: Vm, entry_id: str, displaced: Displaced) -> Snapshot:
         # Only an older node shows this name.
         name=f"trash-{entry_id[:8]}",
         parent=vm.current,
-        disks={disk.id: disk.file for disk in vm.disks if disk.kind == "disk"},
+        disks={disk.id: disk.file for disk in writable_disks(vm)},
         hardware=vm.hardware(),
         displaced=displaced,
     )

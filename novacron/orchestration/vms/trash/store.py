@@ -24,6 +24,7 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm, new_id
 from novacron.vm.storage import trash, volumes
@@ -268,7 +269,7 @@ class TrashStore:
 
 def pools_of_vm(vm: Vm) -> set[str]:
     """Names of the pools in which *vm* has a directory."""
-    disks = [disk for disk in vm.disks if disk.kind == "disk"]
+    disks = writable_disks(vm)
     disks += [disk for snapshot in vm.snapshots for disk in disks_of(snapshot)]
     return {vm.pool, *(disk.pool for disk in disks)}
 
