@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
@@ -31,6 +32,10 @@ def host(site: Site) -> Host:
 def db(host: Host) -> str:
     guests.create_linux(host, "db", "--disk 16M --pool fast")
     return "db"
+
+
+def trash(host: Host) -> list[dict]:
+    return json.loads(host.novacron("trash list --json"))["entries"]
 
 
 def test_every_section_of_the_guide_with_commands_is_run() -> None:
@@ -88,6 +93,20 @@ def test_a_vm_is_snapshotted_restored_exported_and_restarted(host: Host, db: str
     before = boot_id(host, db)
     host.novacron("vm restart db")
     assert boot_id(host, db) != before
+
+
+def test_what_a_restore_displaced_comes_back_from_the_trash(host: Host, db: str) -> None:
+    guests.wait_for_agent(host, db)
+    in_guest(host, db, "echo latest >/dev/vda; sync")
+    before = {entry["id"] for entry in trash(host)}
+    host.novacron("vm restore db first")
+    [entry] = [entry for entry in trash(host) if entry["id"] not in before]
+    host.novacron(f"trash restore {entry['id']} --yes")
+    guests.wait_for_agent(host, db)
+    assert in_guest(host, db, "head -n1 /dev/vda") == "latest"
+    host.novacron("vm edit db --protect")
+    assert not host.succeeds("sudo novacron vm delete db --force")
+    host.novacron("pool check")
 
 
 def test_training_runs(host: Host) -> None:

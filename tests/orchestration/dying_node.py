@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 from novacron.database.host_records import HostRecords
+from novacron.orchestration.tasks.record import TaskArguments
 from novacron.vm.qemu.guest import Guest
 from tests.orchestration.hosts import Host, until
 
@@ -49,7 +50,10 @@ async def _main(root: str, kind: str, arguments: str, moment: str) -> None:
         await until(lambda: given["id"] in parts.power.guests)
         await parts.power.guests[given["id"]].reached(60)
         _arm(moment)
-        task = await parts.tasks.submit(kind, "web", given, holds=[given["id"]], resumes=True)
+        stored = type(
+            "Stored", (TaskArguments,), {"KIND": kind, "model_config": {"extra": "allow"}}
+        )
+        task = await parts.tasks.enqueue(stored(**given), "web", holds=[given["id"]], resumes=True)
         print(await parts.tasks.ended(task.id))
 
 

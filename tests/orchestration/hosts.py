@@ -15,7 +15,13 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import CreateVm, Execute, OfTrashEntry, RestoreSnapshot, TakeSnapshot
+from novacron.orchestration.requests import (
+    CreateVm,
+    Execute,
+    OfTrashEntry,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
 from novacron.orchestration.swarm import Swarm
 from tests.orchestration.twins import Switchboard
 from tests.vm.launching import end_processes

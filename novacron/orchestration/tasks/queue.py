@@ -27,7 +27,7 @@ from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.tasks.entry import Entry
 from novacron.orchestration.tasks.progress import Progress, Speed
 from novacron.orchestration.tasks.record import Task, TaskArguments, Undo, UndoStep
-from novacron.orchestration.tasks.rollback import Rollbacks, UndoHandler, blocked_by
+from novacron.orchestration.tasks.rollback import Rollbacks, blocked_by
 from novacron.vm.errors import VmConflictError
 
 __all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
@@ -71,12 +71,6 @@ class TaskContext:
         if speed is None:
             speed = self._entry.pace.look(trio.current_time(), text, done, total)
         self._tasks._advance(self._entry, Progress(done, total, unit, text, *speed))
-
-    async def undo_with(self, kind: str, *changes: Change, **arguments: Any) -> None:
-        """Note durably how to take back an effect that is about to be made, and make *changes* to the
-        host's records with it."""
-        undo = (*self.task.undo, Undo(kind=kind, arguments=arguments))
-        await self._tasks._save(self._entry, self.task.model_copy(update={"undo": undo}), changes)
 
     async def record_undo(self, step: UndoStep, *changes: Change) -> None:
         """Store how to roll back an effect before it is made, in one transaction with *changes*."""
@@ -134,7 +128,9 @@ class Tasks:
         async def run(context: TaskContext) -> None:
             await handler(context, kind.model_validate(context.task.arguments))
 
-        self.handle(kind.KIND, run, idle=idle)
+        self._handlers[kind.KIND] = run
+        if idle:
+            self._idle.add(kind.KIND)
         if despite_rollback:
             self._despite_rollback.add(kind.KIND)
 
@@ -155,7 +151,7 @@ class Tasks:
         async def run(**arguments: Any) -> None:
             await handler(kind.model_validate(arguments))
 
-        self.undo(kind.KIND, run, safe_later=safe_later)
+        self._rollbacks.register(kind.KIND, run, safe_later=safe_later)
 
     async def enqueue(
         self,
@@ -173,17 +169,26 @@ class Tasks:
 
         Raises DatabaseError: it cannot be stored, and will not run.
         """
-        return await self.submit(
-            arguments.KIND,
-            subject,
-            arguments.model_dump(mode="json"),
+        task = Task(
+            kind=arguments.KIND,
+            subject=subject,
+            arguments=arguments.model_dump(mode="json"),
+            holds=tuple(holds),
             caller=caller,
-            holds=holds,
-            attempts=attempts,
+            most_attempts=attempts,
             resumes=resumes,
             overtakes=overtakes,
             deadline=deadline_seconds,
         )
+        entry = Entry(task)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # A task that is stored but unknown here would run unexpectedly after the next restart.
+        with trio.CancelScope(shield=True):
+            await self._records.apply(self._put(task))
+        self._entries[task.id] = entry
+        self._publish(entry)
+        self._start_waiting()
+        return task
 
     def active(self, id: str) -> Sequence[Task]:
         """The waiting and running tasks that hold the VM or image *id*, oldest first."""
@@ -199,17 +204,6 @@ class Tasks:
         """The ended task that held the VM or image *id* and is not rolled back yet."""
         tasks = (entry.task for entry in self._entries.values())
         return next((task for task in tasks if task.rollback_error and id in task.holds), None)
-
-    def handle(self, kind: str, handler: Handler, *, idle: bool = False) -> None:
-        """Tasks of *kind* are run by *handler*, which ends with :meth:`TaskContext.commit`. *idle*: it only
-        waits for other tasks, and takes none of their turns."""
-        self._handlers[kind] = handler
-        if idle:
-            self._idle.add(kind)
-
-    def undo(self, kind: str, handler: UndoHandler, *, safe_later: bool = False) -> None:
-        """:meth:`register_undo`, for a step as it is stored."""
-        self._rollbacks.register(kind, handler, safe_later=safe_later)
 
     async def open(self) -> None:
         """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
@@ -247,42 +241,6 @@ class Tasks:
         self._nursery = None
 
     # --- Asking ----------------------------------------------------------------------------------
-
-    async def submit(
-        self,
-        kind: str,
-        subject: str,
-        arguments: Mapping[str, Any],
-        *,
-        caller: str = "",
-        holds: Sequence[str] = (),
-        attempts: int = 1,
-        resumes: bool = False,
-        overtakes: bool = False,
-        deadline: float | None = None,
-    ) -> Task:
-        """Keep a new task, and start it as soon as nothing holds what it needs.
-
-        Raises:
-          DatabaseError: it cannot be kept, and will not run.
-        """
-        task = Task(
-            kind=kind,
-            subject=subject,
-            arguments=dict(arguments),
-            holds=tuple(holds),
-            caller=caller,
-            most_attempts=attempts,
-            resumes=resumes,
-            overtakes=overtakes,
-            deadline=deadline,
-        )
-        entry = Entry(task)
-        await self._records.apply(self._put(task))
-        self._entries[task.id] = entry
-        self._publish(entry)
-        self._start_waiting()
-        return task
 
     def list(self, state: str = "all") -> Sequence[JsonObject]:
         """Newest first."""

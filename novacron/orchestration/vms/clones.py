@@ -19,6 +19,7 @@ from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.provisioner import UndoCreate
 from novacron.orchestration.vms.snapshots import Snapshots, as_it_was
 from novacron.orchestration.vms.views import summary
 from novacron.vm.devices import registry, state_files
@@ -96,7 +97,7 @@ class Clones:
             source = as_it_was(source, snapshot)
         clone = copy_of(source, arguments.machine.name, arguments.machine.id)
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
-        await task.undo_with("remove_machine", self._inventory.to_record(clone), id=clone.id)
+        await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
         self._inventory.cache(clone)
         if guest is not None:
             captured = await capture(task, self._pools, self._layers, source, guest)

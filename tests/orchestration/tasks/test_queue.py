@@ -11,7 +11,22 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Put
 from novacron.orchestration.events import Events
 from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
+
+
+class Make(TaskArguments):
+    KIND = "make"
+    name: str = ""
+
+
+class Remove(UndoStep):
+    KIND = "remove"
+    name: str
+
+
+def handle(tasks, handler):
+    tasks.register(Make, lambda context, arguments: handler(context))
 
 
 @contextlib.asynccontextmanager
@@ -21,7 +36,7 @@ async def tasks_on(path, *, prepare=lambda tasks: None, **settings):
     await records.open()
     tasks = Tasks(records, Events(), OrchestrationSettings(**settings))
     tasks.records = records
-    tasks.undo("remove", lambda name: trio.Path(path / name).unlink(missing_ok=True))
+    tasks.register_undo(Remove, lambda step: trio.Path(path / step.name).unlink(missing_ok=True))
     prepare(tasks)
     await tasks.open()
     async with trio.open_nursery() as nursery:
@@ -39,7 +54,7 @@ def making(path, then):
 
     async def handler(running):
         name = running.task.arguments["name"]
-        await running.undo_with("remove", name=name)
+        await running.record_undo(Remove(name=name))
         (path / name).write_text("made")
         await then(running)
 
@@ -52,8 +67,8 @@ async def test_a_task_that_ends_keeps_what_it_made_and_its_record(tmp_path):
         await running.commit(Put("machine", "m1", "web", "{}"), result={"id": "m1"})
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("make", making(tmp_path, then))
-        task = await tasks.submit("make", "web", {"name": "disk"}, caller="token:x")
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web", caller="token:x")
         ended = await tasks.ended(task.id)
         assert (ended.state, ended.result, ended.undo) == ("done", {"id": "m1"}, ())
         assert await tasks.records.load("machine") == ["{}"]
@@ -66,8 +81,8 @@ async def test_a_task_that_fails_takes_back_what_it_made_and_says_why(tmp_path):
         raise VmInvalidError("cannot make web", why="it is Tuesday", remedy="wait")
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("make", making(tmp_path, then))
-        task = await tasks.submit("make", "web", {"name": "disk"}, attempts=3)
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web", attempts=3)
         ended = await tasks.ended(task.id)
         assert (ended.state, ended.attempts) == ("failed", 1)  # The same input fails again.
         assert ended.error["why"] == "it is Tuesday"
@@ -81,8 +96,8 @@ async def test_a_task_is_tried_again_where_that_may_help(tmp_path, autojump_cloc
         await running.commit()
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("make", making(tmp_path, then))
-        task = await tasks.submit("make", "web", {"name": "disk"}, attempts=5)
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web", attempts=5)
         ended = await tasks.ended(task.id)
         assert (ended.state, ended.attempts) == ("done", 3)
 
@@ -92,8 +107,8 @@ async def test_a_cancelled_task_takes_back_what_it_made(tmp_path):
         await trio.sleep_forever()
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("make", making(tmp_path, then))
-        task = await tasks.submit("make", "web", {"name": "disk"})
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web")
         while not (tmp_path / "disk").exists():
             await trio.sleep(0.01)
         assert (await tasks.cancel(task.id))["state"] == "cancelled"
@@ -106,9 +121,9 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
 
     handler = making(tmp_path, then)
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("make", handler)
-        task = await tasks.submit("make", "web", {"name": "disk"})
-        again = await tasks.submit("make", "db", {"name": "other"}, resumes=True)
+        handle(tasks, handler)
+        task = await tasks.enqueue(Make(name="disk"), "web")
+        again = await tasks.enqueue(Make(name="other"), "db", resumes=True)
         while not (tmp_path / "disk").exists() or not (tmp_path / "other").exists():
             await trio.sleep(0.01)
 
@@ -116,7 +131,7 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
         assert not (tmp_path / "other").exists()
         await running.commit()
 
-    async with tasks_on(tmp_path, prepare=lambda tasks: tasks.handle("make", second)) as tasks:
+    async with tasks_on(tmp_path, prepare=lambda tasks: handle(tasks, second)) as tasks:
         assert not (tmp_path / "disk").exists()
         assert tasks.view(task.id)["error"]["code"] == "task.cut_off"
         assert (await tasks.ended(again.id)).state == "done"
@@ -134,8 +149,8 @@ async def test_tasks_on_one_machine_take_turns(tmp_path):
         await running.commit()
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("work", handler)
-        made = [await tasks.submit("work", "web", {}, holds=["m1"]) for _ in range(4)]
+        handle(tasks, handler)
+        made = [await tasks.enqueue(Make(), "web", holds=["m1"]) for _ in range(4)]
         for task in made:
             assert (await tasks.ended(task.id)).state == "done"
     assert most == 1
@@ -148,9 +163,9 @@ async def test_the_end_of_the_node_starts_no_task_that_waited(tmp_path):
         began.append(running.task.subject)
         await trio.sleep_forever()
 
-    async with tasks_on(tmp_path, prepare=lambda tasks: tasks.handle("hang", prepare)) as tasks:
+    async with tasks_on(tmp_path, prepare=lambda tasks: handle(tasks, prepare)) as tasks:
         for name in ("one", "two"):
-            await tasks.submit("hang", name, {}, holds=["m1"])
+            await tasks.enqueue(Make(), name, holds=["m1"])
         await trio.testing.wait_all_tasks_blocked()
         # As where the nursery is cancelled before anybody closes the tasks.
         tasks.close = lambda: None
@@ -165,8 +180,8 @@ async def test_a_watcher_is_told_of_the_next_version(tmp_path):
         await running.commit()
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.handle("work", handler)
-        task = await tasks.submit("work", "web", {})
+        handle(tasks, handler)
+        task = await tasks.enqueue(Make(), "web")
         while tasks.view(task.id)["state"] != "running":
             await trio.sleep(0.001)
         version = tasks.view(task.id)["version"]
@@ -180,9 +195,9 @@ async def test_old_tasks_are_forgotten(tmp_path):
         await running.commit()
 
     async with tasks_on(tmp_path, keep_tasks=10) as tasks:
-        tasks.handle("work", handler)
+        handle(tasks, handler)
         for _ in range(15):
-            await tasks.ended((await tasks.submit("work", "web", {})).id)
+            await tasks.ended((await tasks.enqueue(Make(), "web")).id)
         assert len(tasks.list()) == 10
         assert len(await tasks.records.load("task")) == 10
         with pytest.raises(VmNotFoundError, match="there is no task"):
@@ -197,16 +212,16 @@ async def test_a_failed_rollback_of_an_earlier_release_is_repeated_only_if_that_
         raise VmInvalidError("the pool is full")
 
     async with tasks_on(tmp_path) as tasks:
-        tasks.undo("remove", fail)
-        tasks.handle("make", making(tmp_path, fail))
-        task = await tasks.submit("make", "web", {"name": "disk"})
+        tasks.register_undo(Remove, fail)
+        handle(tasks, making(tmp_path, fail))
+        task = await tasks.enqueue(Make(name="disk"), "web")
         failed = await tasks.ended(task.id)
         stored = failed.model_dump_json(exclude={"rollback_error"})
         await tasks.records.apply(Put("task", task.id, None, stored))
 
     def prepare(tasks):
-        tasks.undo(
-            "remove", lambda name: trio.Path(tmp_path / name).unlink(), safe_later=safe_later
+        tasks.register_undo(
+            Remove, lambda step: trio.Path(tmp_path / step.name).unlink(), safe_later=safe_later
         )
 
     async with tasks_on(tmp_path, prepare=prepare) as tasks:

@@ -12,6 +12,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.lock import DataDirectoryLock
 from novacron.orchestration.requests import OfVm
+from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
@@ -111,8 +112,12 @@ async def test_a_vm_whose_task_the_shutdown_interrupted_returns_too(host):
 
     async with host.running() as parts:
         machine = await create(parts, "web", restart="no")
-        parts.tasks.handle("vm.migrate", endless)
-        task = await parts.tasks.submit("vm.migrate", "web", {}, holds=[machine.id])
+
+        class Migrate(TaskArguments):
+            KIND = "vm.migrate"
+
+        parts.tasks.register(Migrate, lambda context, arguments: endless(context))
+        task = await parts.tasks.enqueue(Migrate(), "web", holds=[machine.id])
         await until(lambda: parts.tasks.view(task.id)["state"] == "running")
     await shut_down(host, 0.1)
     async with host.running() as parts:
