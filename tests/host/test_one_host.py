@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 
 import pytest
@@ -35,7 +34,7 @@ def db(host: Host) -> str:
 
 
 def trash(host: Host) -> list[dict]:
-    return json.loads(host.novacron("trash list --json"))["entries"]
+    return host.json("trash list")["entries"]
 
 
 def test_every_section_of_the_guide_with_commands_is_run() -> None:
@@ -101,7 +100,7 @@ def test_what_a_restore_displaced_comes_back_from_the_trash(host: Host, db: str)
     before = {entry["id"] for entry in trash(host)}
     host.novacron("vm restore db first")
     [entry] = [entry for entry in trash(host) if entry["id"] not in before]
-    host.novacron(f"trash restore {entry['id']} --yes")
+    host.novacron(f"trash restore {entry['id']}")
     guests.wait_for_agent(host, db)
     assert in_guest(host, db, "head -n1 /dev/vda") == "latest"
     host.novacron("vm edit db --protect")
