@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -16,16 +15,22 @@ FIRST_DELAY_SECONDS = 1.0
 LONGEST_DELAY_SECONDS = 60.0
 
 
-@contextlib.contextmanager
-def contained(doing: str, vm: str = "") -> Iterator[None]:
+class contained:
     """Log an exception of the block as "cannot *doing*", and continue after the block."""
-    try:
-        yield
-    except Exception as exc:
-        expected = isinstance(exc, (NovaCronError, OSError))
-        log.error(
-            "cannot %s: %s", doing, exc, exc_info=not expected, extra={"vm": vm} if vm else {}
-        )
+
+    def __init__(self, doing: str, vm: str = "") -> None:
+        self._doing = doing
+        self._extra = {"vm": vm} if vm else {}
+
+    def __enter__(self) -> None:
+        return
+
+    def __exit__(self, kind: object, exc: BaseException | None, traceback: object) -> bool:
+        if not isinstance(exc, Exception):
+            return False
+        trace = None if isinstance(exc, NovaCronError | OSError) else exc
+        log.error("cannot %s: %s", self._doing, exc, exc_info=trace, extra=self._extra)
+        return True
 
 
 async def keep_running(doing: str, loop: Callable[[], Awaitable[object]]) -> None:

@@ -74,7 +74,8 @@ def _features(value: Any) -> Iterator[tuple[int, str]]:
         stated = getattr(value, "spec_version", FIRST_SPEC_VERSION)
         if stated > SPEC_VERSION:
             yield stated, ""
-        for name, since, default in _marked_fields(type(value)):
+        model: type = type(value)
+        for name, since, default in _marked_fields(model):
             if getattr(value, name) != default:
                 yield since.version, since.feature or name
         yield from _features([one for one in vars(value).values() if not isinstance(one, str)])

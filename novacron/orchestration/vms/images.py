@@ -122,7 +122,7 @@ class Images:
             await images.remove(pool, image.id)
         return {"deleted": image.id}
 
-    def _recorded_users(self, image: Image) -> list[str]:
+    def _recorded_users(self, image: Image) -> Sequence[str]:
         # A VM that is still being placed names its images as the operator did.
         named = re.compile(
             rf'{image.id}|"(image|iso|kernel|initrd)": "({re.escape(image.name)}|{image.sha256})"',
@@ -135,7 +135,7 @@ class Images:
         ]
         return self._inventory.users(image.id) + self._other_users(image) + tasks
 
-    async def _running_users(self, image: Image) -> list[str]:
+    async def _running_users(self, image: Image) -> Sequence[str]:
         """A QEMU keeps the images that it started with, whatever its VM's record says by now."""
         users = []
         for id in tuple(self._power.guests):

@@ -201,8 +201,9 @@ class Machines:
                 await guest.reached(START_DEADLINE)
                 await hot_plug.eject(self._hypervisor, guest, before)
             with contextlib.suppress(_ChangedMeanwhileError):
-                saved = await self._inventory.modify(id, partial(self._replace, before, after))
+                await self._inventory.modify(id, partial(self._replace, before, after))
                 break
+        saved = self._inventory.machine(id)
         # A start that began during the write has read the old spec.
         if needs_restart(before, after) and self._tasks.busy(id) and not saved.restart_needed:
             saved = await self._inventory.update(id, restart_needed=True)

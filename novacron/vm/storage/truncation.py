@@ -66,8 +66,7 @@ def _last_compressed_cluster_is_cut(path: Path) -> bool:
             return os.fstat(file.fileno()).st_size <= last_sector
         data = os.pread(file.fileno(), last_sector + SECTOR_BYTES - offset, offset)
     try:
-        return (
-            len(zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, cluster_bytes)) < cluster_bytes
-        )
+        cluster = zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, cluster_bytes)
+        return bool(len(cluster) < cluster_bytes)
     except zlib.error:
         return True

@@ -147,9 +147,10 @@ class TrashStore:
                             directories[pool.name] = found.directory
                 if not directories:
                     return []
-                return await self._add(
+                entries = await self._add(
                     Folder(id=folder_id, directories=directories, created_at=time.time(), vm=vm)
                 )
+        return entries
 
     async def keep_orphans(self, pool_name: str, paths: Sequence[str]) -> list[Entry]:
         """Move files and VM directories that no record names to the trash. *paths* are relative to the pool.
