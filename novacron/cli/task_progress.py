@@ -113,6 +113,8 @@ class Work:
                 print(task["id"])
         elif task["state"] != "done":
             print_error(failure(task))
+            if notes := with_notes("", task).strip():
+                print(notes, file=sys.stderr)
         elif not self._args.quiet:
             print(said(task))
 
@@ -124,7 +126,7 @@ class Work:
 
 
 def with_notes(line: str, task: Task) -> str:
-    """*line* about a task that is done, and what its result says of the trash or warns of."""
+    """*line* about an ended task, and what its result says of the trash or warns of."""
     result = task.get("result") or {}
     lines = [line]
     if removed := result.get("removed_disks"):

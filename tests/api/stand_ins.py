@@ -315,7 +315,7 @@ class MachinesStandIn:
 
 
 class LeavingStandIn(MachinesStandIn):
-    async def foresee(self, wanted: Any) -> dict[str, Any]:
+    async def dry_run(self, wanted: Any) -> dict[str, Any]:
         self._find(wanted.vm)
         return move_plan(wanted.to)
 

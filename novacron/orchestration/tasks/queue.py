@@ -27,7 +27,7 @@ from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.tasks.entry import Entry
 from novacron.orchestration.tasks.progress import Progress, Speed
 from novacron.orchestration.tasks.record import Task, TaskArguments, Undo, UndoStep
-from novacron.orchestration.tasks.rollback import Rollbacks, blocked_by
+from novacron.orchestration.tasks.rollback import Rollbacks, Trashed, blocked_by, with_trashed
 from novacron.vm.errors import VmConflictError
 
 __all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
@@ -137,7 +137,7 @@ class Tasks:
     def register_undo(
         self,
         kind: type[Step],
-        handler: Callable[[Step], Awaitable[None]],
+        handler: Callable[[Step], Awaitable[Trashed]],
         *,
         safe_later: bool = False,
     ) -> None:
@@ -148,8 +148,8 @@ class Tasks:
         names. Other steps of that release's ended tasks are dropped.
         """
 
-        async def run(**arguments: Any) -> None:
-            await handler(kind.model_validate(arguments))
+        async def run(**arguments: Any) -> Trashed:
+            return await handler(kind.model_validate(arguments))
 
         self._rollbacks.register(kind.KIND, run, safe_later=safe_later)
 
@@ -504,7 +504,7 @@ class Tasks:
             "state": state,
             "finished_at": time.time(),
             "error": error,
-            "result": dict(result or {}),
+            "result": with_trashed(result or {}, entry.task.result.get("trash")),
         }
         if state == "done":
             ended["undo"] = ()

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
 
+from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.tasks.entry import Entry
 from novacron.orchestration.tasks.record import Task
@@ -12,7 +14,9 @@ from novacron.vm.errors import VmConflictError
 
 log = logging.getLogger("novacron.tasks")
 
-UndoHandler = Callable[..., Awaitable[None]]
+Trashed = list[JsonObject] | None
+"""The entries that an undo step has put into the trash."""
+UndoHandler = Callable[..., Awaitable[Trashed]]
 
 
 class Rollbacks:
@@ -34,13 +38,15 @@ class Rollbacks:
         """Undo in reverse order. False: a step failed; it stays stored, with the reason."""
         async with entry.rollback_lock:
             while entry.task.undo:
-                if error := await self._undo_last_step(entry.task):
+                error, trashed = await self._undo_last_step(entry.task)
+                if error:
                     if error != entry.task.rollback_error:
                         await self._update(entry, rollback_error=error)
                     return False
                 rest = entry.task.undo[:-1]
                 error = entry.task.rollback_error if rest else ""
-                await self._update(entry, undo=rest, rollback_error=error)
+                result = with_trashed(entry.task.result, trashed)
+                await self._update(entry, undo=rest, rollback_error=error, result=result)
             return True
 
     async def abandon(self, entry: Entry) -> None:
@@ -67,22 +73,27 @@ class Rollbacks:
             safe = tuple(step for step in task.undo if step.kind in self._safe_later)
             await self._update(entry, undo=safe)
 
-    async def _undo_last_step(self, task: Task) -> str:
+    async def _undo_last_step(self, task: Task) -> tuple[str, Trashed]:
         """Why it failed; empty: it did not. Each reason is logged once, however often it is retried."""
         step = task.undo[-1]
         try:
             if handler := self._handlers.get(step.kind):
-                await handler(**step.arguments)
+                return "", await handler(**step.arguments)
         except Exception as exc:
             expected = isinstance(exc, NovaCronError)
             error = str(exc) if expected else f"{type(exc).__name__}: {exc}"
             if error != task.rollback_error:
                 log.error("cannot roll back %s: %s", _label(task), error, exc_info=not expected)
-            return error
-        return ""
+            return error, None
+        return "", None
 
     async def _update(self, entry: Entry, **changes: object) -> None:
         await self._save(entry, entry.task.model_copy(update=changes))
+
+
+def with_trashed(result: Mapping[str, Any], trashed: Trashed) -> dict[str, Any]:
+    """A task's *result* that also names what its rollbacks have put into the trash."""
+    return {**result, "trash": [*result.get("trash", ()), *trashed]} if trashed else dict(result)
 
 
 def describe_pending(task: Task) -> str:

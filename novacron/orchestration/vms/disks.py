@@ -12,6 +12,7 @@ from novacron.orchestration.references import find
 from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
@@ -198,11 +199,11 @@ class Disks:
                 await hot_plug.plug(self._hypervisor, guest, vm, disk)
             await self._commit(context, vm, disk, change)
 
-    async def _undo_add(self, undo: UndoAddDisk) -> None:
+    async def _undo_add(self, undo: UndoAddDisk) -> Trashed:
         disk = undo.disk
         vm = self._inventory.machines.get(undo.id)
         if vm is None or any(one.id == disk.id for one in vm.disks):
-            return
+            return None
         await self._trash.available([disk.pool])
         guest = await self._layers.guest(vm.id)
         # QEMU knows a device by the disk's name, which a later disk may have.
@@ -211,13 +212,15 @@ class Disks:
         named = {one.file for one in vm.disks}
         named |= {file for snapshot in vm.snapshots for file in snapshot.disks.values()}
         if disk.file in named:
-            return
+            return None
         if await self._trash.any_written([disk]):
             entry = displaced_disk(vm, disk, new_id(), self._trash.mark("rollback"))
             vm = await self._inventory.modify(vm.id, lambda now: with_snapshot(now, entry))
-            announce(entries_of_vm(vm)[-1])
-        else:
-            await driver_for(self._pools, disk.pool).delete(disk.file)
+            kept = entries_of_vm(vm)[-1]
+            announce(kept)
+            return [kept.summary()]
+        await driver_for(self._pools, disk.pool).delete(disk.file)
+        return None
 
     # --- Resizing --------------------------------------------------------------------------------
 

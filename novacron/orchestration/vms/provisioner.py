@@ -10,6 +10,7 @@ import trio
 
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import ending
@@ -107,10 +108,11 @@ class Provisioner:
             partial(context.commit, result={"vm": shown}),
         )
 
-    async def _undo_create(self, undo: UndoCreate) -> None:
+    async def _undo_create(self, undo: UndoCreate) -> Trashed:
         vm = self._inventory.machines.get(undo.id)
         if vm is None:
-            return
+            return None
+        kept = []
         await self._power.stop(vm, force=True, within=0)
         await self._trash.available(pools_of_vm(vm))
         # Its guest may have run for long, if the node was killed before the task's end.
@@ -119,9 +121,10 @@ class Provisioner:
         if launched and (
             await self._trash.any_written(writable_disks(vm)) or not await self._trash.in_place(vm)
         ):
-            await self._trash.keep_vm(vm, "rollback")
+            kept = await self._trash.keep_vm(vm, "rollback")
         await self.remove_files(vm)
         await self._inventory.drop(vm.id)
+        return [entry.summary() for entry in kept]
 
     async def make_files(self, vm: Vm, but: Collection[str] = ()) -> None:
         """Create the disks of *vm*, its seed and its state files, except in the pools *but*."""

@@ -11,6 +11,7 @@ import trio
 
 from novacron.orchestration.tasks.queue import TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
@@ -206,12 +207,13 @@ class Restores:
 
     # --- Rolling back ----------------------------------------------------------------------------
 
-    async def _roll_back(self, undo: UndoRestore) -> None:
+    async def _roll_back(self, undo: UndoRestore) -> Trashed:
         """A VM that the restore ended is started again, without its memory."""
         vm = self._inventory.machines.get(undo.id)
         if vm is None:
-            return
+            return None
         await self._trash.available(pools_of_vm(vm))
+        known = {snapshot.id for snapshot in vm.snapshots}
         earlier = _volumes(undo.hardware)
         # A purge runs even while this rollback is due, and may have deleted the earlier state.
         whole = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
@@ -219,13 +221,14 @@ class Restores:
             vm = await self._swap_back(vm, undo)
         if set(_volumes(vm)) != set(earlier):
             # The VM has changed since: nothing of it is this task's any more.
-            return
+            return None
         if vm.id not in self._power.guests and undo.entry:
             copies = state_files.snapshot_copies(vm, undo.entry)
             await state_files.move_back(self._pools, vm, copies)
         await self.clean_up_later(vm, undo.made)
         if vm.wanted == "running" and vm.id not in self._power.guests:
             await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
+        return [entry.summary() for entry in entries_of_vm(vm) if entry.id not in known]
 
     async def _swap_back(self, vm: Vm, undo: UndoRestore) -> Vm:
         await self._power.stop(vm, force=True, within=0)

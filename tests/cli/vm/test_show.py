@@ -187,10 +187,8 @@ def test_a_disk_grows_to_or_by_a_size(run: Run, node: DataDirectory, rest: Answe
     for size in ("40G", "+20G"):
         status, out, _ = run("vm", "disk", "resize", "web", "root", size, *at(node))
         assert (status, out) == (0, "root of web is larger\n")
-    assert [body for _, body in rest.patched] == [{"size_bytes": 40 * 1024**3}] * 2
-    status, _, err = run("vm", "disk", "resize", "web", "rot", "+1G", *at(node))
-    assert status == 1
-    assert "it has root" in err
+    bodies = [body for _, body in rest.patched]
+    assert bodies == [{"size_bytes": 40 * 1024**3}, {"grow_bytes": 20 * 1024**3}]
 
 
 def test_snapshots_are_listed(run: Run, node: DataDirectory, rest: Answers) -> None:

@@ -9,6 +9,7 @@ from novacron.orchestration.requests import (
     AddDisk,
     DeleteSnapshot,
     DeleteVm,
+    MigrateVm,
     OfTrashEntry,
     OfVm,
     RemoveDisk,
@@ -205,10 +206,26 @@ async def test_a_rollback_keeps_what_the_guest_has_written(host, monkeypatch):
             await idle(parts)
         assert read(parts) == 5
         _, created, restored = await entries(parts)
+        [named] = parts.tasks.view(restoring.id)["result"]["trash"]
+        assert named["id"] == restored["id"]
         assert {created["reason"], restored["reason"]} == {"rollback"}
         await bring_back(parts, created, "new")
         await bring_back(parts, restored)
         assert (read(parts, vm="new"), read(parts)) == (9, 9)
+
+
+async def test_entries_migrate_with_their_vm(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        state = await with_one_entry(a)
+        await add_disk(a)
+        write(a, 3, "data")
+        removal = await a.machines.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
+        [disk] = (await ended(a, removal))["trash"]
+        await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
+        assert (await entries(a), len(await entries(b))) == ([], 2)
+        await bring_back(b, state)
+        await bring_back(b, disk)
+        assert (read(b), read(b, "data")) == (2, 3)
 
 
 async def test_entries_expire_by_themselves_also_after_a_restart(host):
