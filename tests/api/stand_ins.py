@@ -348,11 +348,14 @@ class ReplicasStandIn:
 
 
 class TrashStandIn:
+    def __init__(self) -> None:
+        self.entries: list[dict[str, Any]] = []
+
     def has(self, reference: str) -> bool:
-        return True
+        return any(entry["id"].startswith(reference) for entry in self.entries)
 
     async def list(self) -> dict[str, Any]:
-        return {"entries": []}
+        return {"entries": self.entries}
 
     async def restore(self, request: Any, caller: str) -> Any:
         return SimpleNamespace(id=TASK_ID)

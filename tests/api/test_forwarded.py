@@ -269,3 +269,16 @@ async def test_a_machine_is_made_on_the_node_that_is_named_and_else_on_the_best(
             assert created.status_code == 202, created.text
     assert pair.here.scheduler.named == [False, True]
     assert pair.there.scheduler.named == [True]
+
+
+async def test_the_trash_of_another_node_is_listed_restored_and_purged(pair: Pair) -> None:
+    entry = {"id": "3f2a9c1e-0000", "created_at": 1.0}
+    pair.there.trash.entries.append(entry)
+    async with calling(pair.a, Role.OPERATOR) as client:
+        assert (await client.get("/api/v1/trash")).json() == {"entries": []}
+        assert (await client.get("/api/v1/cluster/trash")).json() == {"entries": [entry]}
+        assert (await client.post("/api/v1/trash/3F2A/restore")).status_code == 202
+        assert (await client.delete("/api/v1/trash/3f2a9c1e")).status_code == 202
+    for action in ("trash.restore", "trash.purge"):
+        outcomes = [record["outcome"] for record in pair.on_record(pair.b, action)]
+        assert outcomes == ["started", "success"]
