@@ -40,8 +40,8 @@ SHORT = 60.0
 LONG = 24 * 3600.0
 """The same for what copies a disk: its last flush shows as no I/O."""
 MOST_OUTPUT = 4 * MIB
-SIGNALS_FROM_OUTSIDE = (signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-"""An end by one of these says nothing about the image."""
+SIGNALS_OF_BAD_IMAGES = (signal.SIGXCPU, signal.SIGABRT, signal.SIGSEGV, signal.SIGFPE)
+"""An end by any other signal says nothing about the image."""
 
 STARTED_BY = "NOVACRON_STARTED_BY"
 """In the environment of each call: which process waits for it."""
@@ -121,10 +121,10 @@ def failure(what: str, code: int, complaint: str) -> VmError:
             why="a running machine uses the disk",
             remedy="stop it first",
         )
-    if -code in SIGNALS_FROM_OUTSIDE:
+    if code < 0 and -code not in SIGNALS_OF_BAD_IMAGES:
         return VmUnavailableError(
             f"cannot {what}",
-            why=f"{PROGRAM} was killed by {signal.Signals(-code).name}",
+            why=f"{PROGRAM} was killed by {_signal_name(-code)}",
             remedy="look for the kernel's out-of-memory killer in `journalctl -k`, then try again",
         )
     if code < 0 or "Cannot allocate memory" in complaint:
@@ -136,6 +136,10 @@ def failure(what: str, code: int, complaint: str) -> VmError:
             remedy="make it again: qemu-img convert -O qcow2 OLD NEW",
         )
     return VmError(f"cannot {what}", why=why)
+
+
+def _signal_name(number: int) -> str:
+    return next((one.name for one in signal.Signals if one == number), f"signal {number}")
 
 
 async def _run(

@@ -22,6 +22,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.storage import qemu_img
+from novacron.vm.storage.directory import qcow2
 from tests.vm.disk_files import qcow2_disk
 
 
@@ -103,7 +104,7 @@ def in_use(tmp_path: Path) -> Iterator[Path]:
 async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
     with pytest.raises(VmConflictError, match=r"a running machine uses the disk\. Stop it first"):
         await qemu_img.resize(in_use, 16 * MIB, format="qcow2", what="resize")
-    assert await qemu_img.run("info", "-U", "-f", "qcow2", in_use, what="look")
+    assert qcow2.read_header(in_use).size_bytes == 8 * MIB
     layer = in_use.with_name("b.qcow2")
     await qemu_img.create(layer, 8 * MIB, backing=in_use.name, format="qcow2", what="snapshot")
 
@@ -116,6 +117,7 @@ async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
         (-24, "", VmInvalidError, "more memory or time"),
         (-9, "", VmUnavailableError, "killed by SIGKILL"),
         (-15, "", VmUnavailableError, "killed by SIGTERM"),
+        (-3, "", VmUnavailableError, "killed by SIGQUIT"),
         (-11, "", VmInvalidError, "crashed with signal 11"),
         (1, "first\nqemu-img: Could not open 'x': odd\n", VmError, "Could not open 'x': odd"),
         (3, "", VmError, "ended with 3"),
