@@ -6,8 +6,8 @@ import pytest
 
 from novacron.orchestration.requests import (
     DeleteSnapshot,
+    DeleteVm,
     MigrateVm,
-    OfVm,
     ResizeDisk,
 )
 from novacron.vm.errors import VmConflictError, VmUnavailableError
@@ -150,5 +150,5 @@ async def test_an_image_in_such_a_pool_is_kept_for_what_went_to_the_other_node(h
         await move(a, "b")
         with pytest.raises(VmConflictError, match=b.inventory.machine("web").id):
             await a.images.delete("debian")
-        await ended(b, await b.machines.delete(OfVm(vm="web"), "test"))
+        await ended(b, await b.machines.delete(DeleteVm(vm="web"), "test"))
         await a.images.delete("debian")
