@@ -208,6 +208,7 @@ def test_every_test_directory_mirrors_something() -> None:
         "compat",
         "chaos",
         "trials",
+        "model",
         "lab",
         "packaging",
         "bench",

@@ -1,0 +1,121 @@
+"""What has to hold after every step."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from tests.model.model import Model, differences
+from tests.model.mounts import POOLS
+from tests.model.nodes import Cluster, Node, wait_for
+from tests.model.observation import Observation
+from tests.model.operations.power import Start
+
+UNEXPECTED_CODES = ("task.unexpected", "api.incident")
+
+
+def check_error(code: str, text: str) -> None:
+    assert code not in UNEXPECTED_CODES, f"an unexpected error: {text}"
+
+
+class Checks:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._started_with: dict[str, object] = {}
+        self._clean_with: dict[str, object] = {}
+        self._waiting_for = ""
+
+    def __str__(self) -> str:
+        return self._waiting_for
+
+    def after_step(self, possible: Sequence[Model]) -> tuple[Model, Observation]:
+        """The one of the *possible* states that the cluster is in."""
+        model, seen = self._match(possible)
+        if self._start_changed_vms(model, seen):
+            model, seen = self._match([model])
+        for name, node in self._cluster.nodes.items():
+            self._check_pools(name, node, model)
+            self._check_trash(name, node, model)
+            node.check_log()
+        return model, seen
+
+    def settle(self, model: Model) -> None:
+        """Wait until no task is active and every VM has reached its wanted state."""
+
+        def settled() -> bool:
+            nodes = self._cluster.nodes.items()
+            # A task on one node can start one on the other.
+            return all(self._settled(name, node, model) for name, node in [*nodes, *nodes][:3])
+
+        wait_for(settled, self, seconds=60)
+
+    def _settled(self, name: str, node: Node, model: Model) -> bool:
+        for task in node.get("tasks?state=active")["tasks"]:
+            error = node.ended(task)["error"] or {}
+            check_error(error.get("code", ""), str(error))
+            self._waiting_for = f"the tasks of {node.name} to end"
+            return False
+        waits_for_pool = any(at == name for at, _ in model.unmounted)
+        for vm in node.get("vms")["vms"]:
+            reached = ("running", "paused") if vm["wanted"] == "running" else ("stopped",)
+            if vm["state"] not in reached and not (waits_for_pool and vm["state"] == "stopped"):
+                self._waiting_for = f"the wanted state of {vm}"
+                return False
+        return True
+
+    def _match(self, possible: Sequence[Model]) -> tuple[Model, Observation]:
+        self.settle(possible[0])
+        seen = Observation(self._cluster)
+        wrong, model = min(
+            ((differences(one, seen.model), one) for one in possible), key=lambda one: len(one[0])
+        )
+        assert not wrong, f"the nearest of {len(possible)} possible states:\n" + "\n".join(wrong)
+        model.images, model.displaced, model.discarded = seen.model.images, [], []
+        for name, vm in model.vms.items():
+            vm.trash = seen.model.vms[name].trash
+        return model, seen
+
+    def _start_changed_vms(self, model: Model, seen: Observation) -> bool:
+        started = False
+        for name, vm in model.vms.items():
+            start = Start(vm.node, name)
+            id, inputs = seen.views[name]["id"], seen.start_inputs[name]
+            if vm.running or start.excuse(model) or self._started_with.get(id) == inputs:
+                continue
+            node = self._cluster.nodes[vm.node]
+            for action, request in (("start", {}), ("stop", {"force": True})):
+                task = node.ended(node.call("POST", f"vms/{id}/{action}", request)["task"])
+                assert task["state"] == "done", f"cannot {action} {name}: {task['error']}"
+            self._started_with[id], started = inputs, True
+        return started
+
+    def _check_pools(self, name: str, node: Node, model: Model) -> None:
+        mounts = self._cluster.mounts
+        unmounted = {pool for at, pool in model.unmounted if at == name}
+        for pool in unmounted:
+            below = os.listdir(mounts.mount_point(name, pool))
+            assert not below, f"{node.name} wrote {below} below the mount point of {pool}"
+        files = [_listing(mounts.storage(name, pool)) for pool in POOLS]
+        inputs = files, node.records("machine"), node.records("image"), unmounted
+        if self._clean_with.get(name) == inputs:
+            return
+        findings = node.call("POST", "pools/check", {})["findings"]
+        if model.unmounted or model.full:
+            # Clean-up has to wait for the pool; it is checked when that is back.
+            findings = [one for one in findings if one["kind"] in ("missing", "broken")]
+            findings = [] if unmounted else findings
+        else:
+            self._clean_with[name] = inputs
+        assert not findings, f"pool check on {node.name} finds {findings}"
+
+    def _check_trash(self, name: str, node: Node, model: Model) -> None:
+        entries = node.get("trash")["entries"]
+        listed = {entry["id"] for entry in entries}
+        kept = {id for vm in model.vms.values() if vm.node == name for id in vm.trash}
+        kept |= {id for id, vm in model.deleted.items() if vm.node == name}
+        assert listed == kept, f"{node.name} lists the trash entries {listed}, but has {kept}"
+
+
+def _listing(directory: Path) -> list[tuple[str, int]]:
+    return sorted((str(path), path.lstat().st_ino) for path in directory.rglob("*"))

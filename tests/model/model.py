@@ -1,0 +1,154 @@
+"""What the cluster should hold. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, fields, is_dataclass, replace
+from typing import Any, NamedTuple
+
+from tests.model.disk_bytes import Content
+
+
+class Disk(NamedTuple):
+    pool: str
+    content: Content
+
+
+@dataclass
+class State:
+    """What a VM has now, or what a snapshot, an archive or a trash entry keeps of it."""
+
+    disks: dict[str, Disk]
+    variables: Content | None = None
+    """UEFI's; None with a BIOS."""
+    iso: Content | None = None
+    ram: int | None = None
+    """The mark in its RAM, 0 after a boot. None: it is stopped, or no memory was saved."""
+
+    def cold(self) -> State:
+        return State(dict(self.disks), self.variables, self.iso)
+
+
+@dataclass
+class Vm:
+    node: str
+    pool: str
+    state: State
+    restart: str = "no"
+    protect: bool = False
+    paused: bool = False
+    snapshots: dict[str, State] = field(default_factory=dict)
+    """One with saved memory has the mark 0: the real one shows only when it is restored."""
+    saved_marks: dict[str, int] = field(default_factory=dict)
+    trash: dict[str, State] = field(default_factory=dict)
+    """By id. An entry without the root disk holds a disk that was removed."""
+
+    @property
+    def running(self) -> bool:
+        return self.state.ram is not None
+
+    def boot(self) -> None:
+        self.state.ram, self.paused = 0, False
+
+    def stop(self) -> None:
+        self.state.ram, self.paused = None, False
+
+    def kept_disks(self) -> list[dict[str, Disk]]:
+        return [one.disks for one in (*self.snapshots.values(), *self.trash.values())]
+
+    def pools(self) -> set[str]:
+        all_disks = (self.state.disks, *self.kept_disks())
+        return {self.pool} | {disk.pool for disks in all_disks for disk in disks.values()}
+
+
+class Image(NamedTuple):
+    kind: str
+    pool: str
+    content: Content
+
+
+class Displaced(NamedTuple):
+    """Disks that a step took from a VM. The node chooses the id of their trash entry."""
+
+    vm: str
+    disks: dict[str, Disk]
+
+
+@dataclass
+class Model:
+    vms: dict[str, Vm] = field(default_factory=dict)
+    images: dict[tuple[str, str], Image] = field(default_factory=dict)
+    """By node and name."""
+    displaced: list[Displaced] = field(default_factory=list)
+    discarded: list[dict[str, Disk]] = field(default_factory=list)
+    """Disks that the operator gave up in this step."""
+    deleted: dict[str, Vm] = field(default_factory=dict)
+    """Trash entries that have outlived their VMs, by id: each as the VM that it would come back as."""
+    known_images: set[Content] = field(default_factory=set)
+    """A node may make its own copy of any of these, as for a migration."""
+    full: set[str] = field(default_factory=set)
+    """Nodes whose small pool is full."""
+    unmounted: set[tuple[str, str]] = field(default_factory=set)
+    """Node and pool."""
+
+    def is_full(self, node: str, pools: set[str]) -> bool:
+        return node in self.full and "small" in pools
+
+    def is_unmounted(self, node: str, pools: set[str]) -> bool:
+        return any((node, pool) in self.unmounted for pool in pools)
+
+    def image_pools(self, node: str) -> set[str]:
+        return {image.pool for (at, _), image in self.images.items() if at == node}
+
+
+def differences(expected: Model, found: Model) -> list[str]:
+    """Why *found* is not what *expected* allows; empty if it is."""
+    wrong = list(_differing("vms", _predictable_part(found, expected), expected.vms))
+    images = {
+        key: image
+        for key, image in found.images.items()
+        if key in expected.images or image.content not in expected.known_images
+    }
+    wrong += _differing("images", images, expected.images)
+    for name, vm in found.vms.items():
+        displaced = [_contents(one.disks) for one in expected.displaced if one.vm == name]
+        before = expected.vms[name].trash if name in expected.vms else {}
+        kept = set().union(*map(_contents, [vm.state.disks, *vm.kept_disks(), *expected.discarded]))
+        wrong += [
+            f"the trash entry {id} of {name} holds {entry.disks}, which nothing displaced"
+            for id, entry in vm.trash.items()
+            if id not in before and not any(_contents(entry.disks) <= one for one in displaced)
+        ]
+        wrong += [
+            f"{name} lost {disk} {content}: it is neither in a snapshot nor in the trash"
+            for one in displaced
+            for disk, content in one
+            if content.blocks and content.blocks not in {one.blocks for _, one in kept}
+        ]
+    return wrong
+
+
+def _contents(disks: dict[str, Disk]) -> set[tuple[str, Content]]:
+    return {(name, disk.content) for name, disk in disks.items()}
+
+
+def _predictable_part(found: Model, expected: Model) -> dict[str, Vm]:
+    vms = {}
+    for name, vm in found.vms.items():
+        known = expected.vms.get(name, vm)
+        trash = {id: disks for id, disks in vm.trash.items() if id in known.trash}
+        vms[name] = replace(vm, trash=trash, saved_marks=known.saved_marks)
+    return vms
+
+
+def _differing(path: str, found: Any, expected: Any) -> Iterator[str]:
+    if found == expected:
+        return
+    if is_dataclass(found) and is_dataclass(expected):
+        for name in (one.name for one in fields(found)):
+            yield from _differing(f"{path}.{name}", getattr(found, name), getattr(expected, name))
+    elif isinstance(found, dict) and isinstance(expected, dict):
+        for key in sorted(found.keys() | expected.keys()):
+            yield from _differing(f"{path}.{key}", found.get(key), expected.get(key))
+    else:
+        yield f"{path} is {found}, but should be {expected}"

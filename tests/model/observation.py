@@ -1,0 +1,97 @@
+"""What the cluster really holds, in the terms of the model."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from tests.model import ram
+from tests.model.disk_bytes import Reader
+from tests.model.model import Disk, Image, Model, State, Vm
+from tests.model.nodes import Cluster
+
+VARIABLES_FILE = "uefi-variables.fd"
+
+
+class Observation:
+    """States and names come from the API, bytes from the files that the stored records name."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._mounts = cluster.mounts
+        self._reader = Reader(cluster.mounts.in_storage)
+        self.model = Model()
+        self.views: dict[str, Any] = {}
+        self.files: dict[str, dict[str, Path]] = {}
+        """By VM and disk, the file that is written to."""
+        self.start_inputs: dict[str, object] = {}
+        """By VM, all that a start depends on: one that has started with these can start again."""
+        for name, node in cluster.nodes.items():
+            records = node.records("machine")
+            for id, record in records.items():
+                assert record["name"] not in self.views, f"{record['name']} is on both nodes"
+                self._add_vm(name, record, node.get(f"vms/{id}"))
+            records = node.records("image")
+            for image in node.get("images")["images"]:
+                path = self._path(name, image["pool"], f"images/{records[image['id']]['file']}")
+                content = self._reader.content(path)
+                self.model.images[name, image["name"]] = Image(
+                    image["kind"], image["pool"], content
+                )
+
+    def _path(self, node: str, pool: str, file: str) -> Path:
+        return self._mounts.storage(node, pool) / file
+
+    def _add_vm(self, node: str, record: Any, view: Any) -> None:
+        name, pool = view["name"], record["pool"]
+        files = {one["id"]: one["file"] for one in record["disks"]}
+        variables = f"machines/{record['id']}/{VARIABLES_FILE}"
+        state = self._state(node, pool, record, files, variables)
+        if view["pid"]:
+            state.ram = ram.read_mark(view["pid"])
+        vm = Vm(node, pool, state, view["restart"], view["protect"], view["state"] == "paused")
+        shown = {one["name"]: one["size_bytes"] for one in view["disks"] if one["kind"] == "disk"}
+        sizes = {disk_name: disk.content.size_bytes for disk_name, disk in state.disks.items()}
+        assert shown == sizes, f"{name} shows disks of {shown} bytes, but they have {sizes}"
+        for snapshot in record["snapshots"]:
+            variables = next(iter(snapshot.get("state_files", {}).values()), None)
+            kept = self._state(node, pool, snapshot["hardware"], snapshot["disks"], variables)
+            if snapshot.get("displaced"):
+                vm.trash[snapshot["id"]] = kept
+                continue
+            if snapshot["memory"]:
+                self._path(node, pool, snapshot["memory"]).stat()
+                kept.ram = 0
+            vm.snapshots[snapshot["name"]] = kept
+        listed = sorted(one["name"] for one in view["snapshots"])
+        assert listed == sorted(vm.snapshots), f"{name} lists the snapshots {listed}"
+        self.model.vms[name], self.views[name] = vm, view
+        paths = {
+            disk["name"]: self._path(node, disk["pool"], disk["file"])
+            for disk in record["disks"]
+            if disk["file"]
+        }
+        if state.variables is not None:
+            paths["variables"] = self._path(node, pool, f"machines/{record['id']}/{VARIABLES_FILE}")
+        self.files[name] = paths
+        chains = [file for path in paths.values() for file in self._reader.chain(path)]
+        ignored = ("wanted", "name", "protect", "restart_needed", "snapshots", "current")
+        self.start_inputs[name] = (
+            node,
+            json.dumps({key: value for key, value in record.items() if key not in ignored}),
+            [(file, file.stat().st_ino) for file in chains],
+        )
+
+    def _state(
+        self, node: str, pool: str, hardware: Any, files: dict[str, str], variables: str | None
+    ) -> State:
+        state = State({})
+        for disk in hardware["disks"]:
+            if disk["kind"] == "disk" and disk["id"] in files:
+                content = self._reader.content(self._path(node, disk["pool"], files[disk["id"]]))
+                state.disks[disk["name"]] = Disk(disk["pool"], content)
+            elif disk["kind"] == "cdrom" and disk["file"]:
+                state.iso = self._reader.content(self._path(node, disk["pool"], disk["file"]))
+        if hardware["firmware"] == "uefi" and variables:
+            state.variables = self._reader.content(self._path(node, pool, variables))
+        return state

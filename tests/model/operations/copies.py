@@ -1,0 +1,108 @@
+"""Cloning, exporting and importing VMs."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import Any, Self
+
+import trio
+import trio_websocket
+
+from tests.model.model import Disk, Model, State, Vm
+from tests.model.mounts import NODES, POOLS
+from tests.model.nodes import ApiError, Node
+from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
+
+
+@dataclass
+class Clone(Operation):
+    clone: str
+    snapshot: str | None
+    start: bool
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        if len(choice.model.vms) >= MOST_VMS:
+            return None
+        snapshot = choice.random.choice([None, None, *sorted(choice.vm.snapshots)])
+        return cls(*choice.subject, f"vm{choice.number}", snapshot, choice.random.random() < 0.3)
+
+    def submit(self, node: Node) -> Any:
+        request = {"name": self.clone, "snapshot": self.snapshot, "start": self.start}
+        return node.call("POST", f"vms/{self.name}/clone", request)
+
+    def apply(self, model: Model) -> None:
+        vm = self.vm(model)
+        require(self.snapshot in (None, *vm.snapshots), "no such snapshot")
+        state = (vm.snapshots[self.snapshot] if self.snapshot else vm.state).cold()
+        state.ram = 0 if self.start else None
+        model.vms[self.clone] = Vm(vm.node, vm.pool, state, vm.restart, vm.protect)
+
+
+@dataclass
+class Export(Operation):
+    vm_then: Vm = field(repr=False)
+    archives: list[tuple[bytes, Vm]] = field(repr=False)
+
+    QUEUES = False
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self:
+        vm = choice.vm
+        then = Vm(vm.node, vm.pool, vm.state.cold(), vm.restart, vm.protect)
+        return cls(*choice.subject, then, choice.archives)
+
+    def submit(self, node: Node) -> Any:
+        try:
+            archive = trio.run(self._download, node)
+        except trio_websocket.ConnectionRejected as exc:
+            raise ApiError(json.loads(exc.body)) from exc
+        except (trio_websocket.HandshakeError, trio_websocket.ConnectionClosed) as exc:
+            raise ConnectionError(repr(exc)) from exc
+        self.archives.append((archive, self.vm_then))
+        return {}
+
+    async def _download(self, node: Node) -> bytes:
+        url, archive = f"wss://{node.rest}/api/v1/vms/{self.name}/export", b""
+        async with trio_websocket.open_websocket_url(
+            url, node.tls, extra_headers=list(node.headers.items()), max_message_size=2**21
+        ) as stream:
+            while isinstance(message := await stream.get_message(), bytes):
+                archive += message
+        if problem := json.loads(message).get("error"):
+            raise ApiError(problem)
+        return archive
+
+    def apply(self, model: Model) -> None:
+        self.vm(model)
+
+
+@dataclass
+class Import(Operation):
+    pool: str
+    archive: bytes = field(repr=False)
+    exported: Vm = field(repr=False)
+
+    NEEDS_VM = False
+    QUEUES = False
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        if not choice.archives or len(choice.model.vms) >= MOST_VMS:
+            return None
+        pick = choice.random.choice
+        return cls(pick(NODES), f"vm{choice.number}", pick(POOLS), *pick(choice.archives))
+
+    def submit(self, node: Node) -> Any:
+        return node.call("PUT", f"vms/import?name={self.name}&pool={self.pool}", self.archive)
+
+    def apply(self, model: Model) -> None:
+        require(not model.is_unmounted(self.node, {self.pool}), "unmounted")
+        then = self.exported
+        disks = {name: Disk(self.pool, disk.content) for name, disk in then.state.disks.items()}
+        state = State(disks, then.state.variables, then.state.iso)
+        model.vms[self.name] = Vm(self.node, self.pool, state, then.restart, then.protect)
+
+    def pools(self, model: Model) -> set[tuple[str, str]]:
+        return {(self.node, pool) for pool in {self.pool} | model.image_pools(self.node)}

@@ -1,0 +1,100 @@
+"""What every operation has: how it is chosen, how it is asked for, and what it does to the model."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from random import Random
+from typing import Any, ClassVar, Self
+
+from tests.model.model import Model, Vm
+from tests.model.nodes import Node
+
+MOST_VMS = 4
+
+
+class Refused(Exception):
+    """The node has to refuse the operation in this state."""
+
+
+def require(condition: object, why: str) -> None:
+    if not condition:
+        raise Refused(why)
+
+
+@dataclass
+class Choice:
+    """What an operation is chosen from."""
+
+    model: Model
+    random: Random
+    name: str
+    """Of the VM to work on."""
+    number: int
+    """Unique in the run, for new names."""
+    archives: list[tuple[bytes, Vm]]
+
+    @property
+    def vm(self) -> Vm:
+        return self.model.vms[self.name]
+
+    @property
+    def subject(self) -> tuple[str, str]:
+        return self.vm.node, self.name
+
+    def rarely(self) -> bool:
+        """For what has to be refused, which tests little."""
+        return self.random.random() < 0.15
+
+
+@dataclass
+class Operation(ABC):
+    node: str
+    """The node that is asked."""
+    name: str
+    """Of the VM or image."""
+
+    NEEDS_VM: ClassVar[bool] = True
+    NEEDS_SPACE: ClassVar[bool] = True
+    """Whether it may fail in a full pool."""
+    NEEDS_POOL: ClassVar[bool] = True
+    """Whether it has to fail while a pool of its VM is unmounted."""
+    QUEUES: ClassVar[bool] = True
+    """Whether it waits for the VM's earlier tasks. Else it is only ever asked for alone."""
+    REBOOTS: ClassVar[bool] = False
+    """Whether an interruption may leave a running VM booted again."""
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        """None: there is nothing to do it to."""
+        return cls(*choice.subject)
+
+    @abstractmethod
+    def submit(self, node: Node) -> Any:
+        """The node's answer, with a task if it goes on."""
+
+    @abstractmethod
+    def apply(self, model: Model) -> None:
+        """Change *model* as a success does. Raises Refused."""
+
+    def pools(self, model: Model) -> set[tuple[str, str]]:
+        """The pools that it may need, each with its node."""
+        vm = model.vms.get(self.name)
+        if vm is None:
+            return set()
+        return {(vm.node, pool) for pool in vm.pools() | model.image_pools(vm.node)}
+
+    def excuse(self, model: Model) -> str:
+        """Why it may fail although :meth:`apply` accepts it; empty: it has to succeed."""
+        pools = self.pools(model)
+        if pools & model.unmounted:
+            return "unmounted"
+        if self.NEEDS_SPACE and any(model.is_full(node, {pool}) for node, pool in pools):
+            return "full"
+        return ""
+
+    def vm(self, model: Model) -> Vm:
+        require(self.name in model.vms, "no such VM")
+        vm = model.vms[self.name]
+        require(not (self.NEEDS_POOL and model.is_unmounted(vm.node, {vm.pool})), "unmounted")
+        return vm

@@ -1,0 +1,78 @@
+"""Creating, restoring and deleting snapshots."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Self
+
+from tests.model.model import Displaced, Model
+from tests.model.nodes import Node
+from tests.model.operations.operation import Choice, Operation, require
+
+NAMES = [f"s{number}" for number in range(6)]
+"""Few, so that they are used again."""
+
+
+@dataclass
+class Snapshot(Operation):
+    snapshot: str
+    memory: bool
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        names = [name for name in NAMES if name not in choice.vm.snapshots or choice.rarely()]
+        if not names:
+            return None
+        return cls(*choice.subject, choice.random.choice(names), choice.random.random() < 0.4)
+
+    def submit(self, node: Node) -> Any:
+        request = {"name": self.snapshot, "memory": self.memory}
+        return node.call("POST", f"vms/{self.name}/snapshots", request)
+
+    def apply(self, model: Model) -> None:
+        vm = self.vm(model)
+        require(self.snapshot not in vm.snapshots, "name taken")
+        vm.snapshots[self.snapshot] = vm.state.cold()
+        if self.memory and vm.running:
+            vm.snapshots[self.snapshot].ram = 0
+            vm.saved_marks[self.snapshot] = vm.state.ram
+
+
+@dataclass
+class _OfSnapshot(Operation):
+    snapshot: str
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        names = sorted(choice.vm.snapshots)
+        return cls(*choice.subject, choice.random.choice(names)) if names else None
+
+
+class Restore(_OfSnapshot):
+    REBOOTS = True
+
+    def submit(self, node: Node) -> Any:
+        return node.call("POST", f"vms/{self.name}/restore", {"snapshot": self.snapshot})
+
+    def apply(self, model: Model) -> None:
+        vm = self.vm(model)
+        require(self.snapshot in vm.snapshots, "no such snapshot")
+        model.displaced.append(Displaced(self.name, vm.state.disks))
+        kept, was_running = vm.snapshots[self.snapshot], vm.running
+        vm.state = kept.cold()
+        if was_running or kept.ram is not None:
+            vm.boot()
+        if kept.ram is not None:
+            vm.state.ram = vm.saved_marks[self.snapshot]
+
+
+class DeleteSnapshot(_OfSnapshot):
+    NEEDS_SPACE = False
+
+    def submit(self, node: Node) -> Any:
+        return node.call("DELETE", f"vms/{self.name}/snapshots/{self.snapshot}")
+
+    def apply(self, model: Model) -> None:
+        vm = self.vm(model)
+        require(self.snapshot in vm.snapshots, "no such snapshot")
+        model.discarded.append(vm.snapshots.pop(self.snapshot).disks)

@@ -1,0 +1,107 @@
+"""Which states may follow from operations and their outcomes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+
+from tests.model.model import Displaced, Model
+from tests.model.operations.operation import Operation, Refused
+
+
+@dataclass
+class Outcome:
+    operation: Operation
+    state: str
+    """done, refused (when it was submitted), failed, cancelled or unanswered."""
+    error: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.operation}: {self.state} {self.error}".rstrip()
+
+
+def possible_states(before: Model, outcomes: Sequence[Outcome], interruption: str) -> list[Model]:
+    """The operations were submitted in this order to one VM's queue.
+
+    Fails if one succeeded that had to be refused, or failed that had to succeed. Only an *interruption*
+    leaves an outcome open, and then the state is that before or after the operation.
+    """
+    ends_qemu = interruption in ("kill qemu", "force stop")
+    name = outcomes[0].operation.name
+    states = _with_qemu_ended([before], name) if ends_qemu else [before]
+    earlier = list(states)
+    for outcome in outcomes:
+        states = [
+            after for state in states for after in _following(state, outcome, earlier, interruption)
+        ]
+        if not states:
+            has_to = "be refused" if outcome.state == "done" else "succeed"
+            raise AssertionError(f"this has to {has_to}: {outcome}")
+        if ends_qemu:
+            states = _with_qemu_ended(states, name)
+        states = [state for index, state in enumerate(states) if state not in states[:index]]
+        earlier += states
+    return states
+
+
+def _applied(model: Model, operation: Operation) -> Model | None:
+    after = deepcopy(model)
+    try:
+        operation.apply(after)
+    except Refused:
+        return None
+    return after
+
+
+def _may_fail(model: Model, operation: Operation) -> bool:
+    vm = model.vms.get(operation.name)
+    has_left = vm is not None and vm.node != operation.node
+    return has_left or bool(operation.excuse(model)) or _applied(model, operation) is None
+
+
+def _following(
+    state: Model, outcome: Outcome, earlier: list[Model], interruption: str
+) -> Iterator[Model]:
+    operation = outcome.operation
+    after = _applied(state, operation)
+    if outcome.state == "done":
+        if after is not None:
+            yield after
+    elif outcome.state == "refused":
+        # When it was submitted, the queue may have been anywhere.
+        if interruption or any(_may_fail(one, operation) for one in earlier):
+            yield state
+    elif interruption:
+        yield from _rolled_back(state, after, operation)
+        if after is not None:
+            yield after
+    elif _may_fail(state, operation):
+        yield from _rolled_back(state, after, operation) if operation.excuse(state) else [state]
+
+
+def _rolled_back(state: Model, after: Model | None, operation: Operation) -> Iterator[Model]:
+    """A rollback may have to boot the VM again, and puts disks that it ran on into the trash."""
+    yield state
+    if not operation.REBOOTS or after is None:
+        return
+    for reboots in {False, state.vms[operation.name].running}:
+        other = deepcopy(state)
+        if reboots:
+            other.vms[operation.name].boot()
+        if operation.name in after.vms:
+            disks = after.vms[operation.name].state.disks
+            other.displaced.append(Displaced(operation.name, disks))
+            other.discarded.append(disks)
+        yield other
+
+
+def _with_qemu_ended(states: list[Model], name: str) -> list[Model]:
+    found = list(states)
+    for state in states:
+        if name in state.vms and state.vms[name].running:
+            stopped, booted = deepcopy(state), deepcopy(state)
+            stopped.vms[name].stop()
+            booted.vms[name].boot()
+            found += [stopped, booted]
+    return found

@@ -1,0 +1,306 @@
+"""The steps of a run: each acts on the real cluster, and then holds it against the model."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from random import Random
+
+from novacron.units import KIB
+from tests.model import disk_bytes, ram
+from tests.model.checks import Checks, check_error
+from tests.model.model import Disk, Model, Vm
+from tests.model.mounts import NODES, POOLS
+from tests.model.nodes import NO_ANSWER, RESERVED_BYTES, ApiError, Cluster, wait_for
+from tests.model.operations.images import DeleteImage
+from tests.model.operations.operation import Choice, Operation
+from tests.model.operations.vms import Create, Delete, Migrate, Protect
+from tests.model.outcomes import Outcome, possible_states
+
+STEPS_BETWEEN_NODE_KILLS = 12
+"""A boot costs as much as several other steps."""
+
+
+class Steps:
+    def __init__(self, cluster: Cluster, verbose: bool) -> None:
+        self._cluster = cluster
+        self._verbose = verbose
+        self._checks = Checks(cluster)
+        self._numbers = count(1)
+        self._archives: list[tuple[bytes, Vm]] = []
+        self._seconds: dict[type[Operation], float] = {}
+        """How long each kind took last, to aim interruptions at."""
+        self._node_killed_at = 0
+        self._killed_pid = -1
+        self.done = 0
+        self.history: list[str] = []
+        """Of this episode."""
+        self.tally: Counter[tuple[str, str]] = Counter()
+        self.model, self._seen = self._checks.after_step([Model()])
+
+    def _note(self, text: str) -> None:
+        self.history.append(text)
+        if self._verbose:
+            print(text, flush=True)
+
+    def _begin(self, text: str) -> None:
+        self.done += 1
+        self._note(f"{self.done}. {text}")
+
+    def _check(self, possible: Sequence[Model] = ()) -> None:
+        self.model, self._seen = self._checks.after_step(possible or [self.model])
+
+    # --- Operations ------------------------------------------------------------------------------
+
+    def operate(
+        self, kinds: Sequence[type[Operation]], random: Random, interruption: str = ""
+    ) -> None:
+        """Submit operations on one VM without waiting between them."""
+        name = self._choose_vm(random)
+        if len(kinds) > 1:
+            kinds = [kind for kind in kinds if kind.QUEUES]
+        if not name and any(kind.NEEDS_VM for kind in kinds):
+            kinds = [Create]
+        if name:
+            self._write(name, random)
+        choices = (
+            kind.choose(Choice(self.model, random, name, next(self._numbers), self._archives))
+            for kind in kinds
+        )
+        if operations := [operation for operation in choices if operation]:
+            if interruption == "kill node" and not self._may_kill_node():
+                interruption = "cancel"
+            if not operations[0].NEEDS_VM and interruption in ("kill qemu", "force stop"):
+                interruption = "cancel"
+            self._perform(operations, interruption, random)
+
+    def _choose_vm(self, random: Random) -> str:
+        """Mostly one whose pool is in trouble, if there is any."""
+        model = self.model
+        weights = [
+            1 + 6 * model.is_full(vm.node, vm.pools()) + model.is_unmounted(vm.node, vm.pools())
+            for vm in model.vms.values()
+        ]
+        return random.choices(list(model.vms), weights)[0] if weights else ""
+
+    def _perform(
+        self, operations: Sequence[Operation], interruption: str = "", random: Random | None = None
+    ) -> None:
+        names = " + ".join(type(operation).__name__ for operation in operations)
+        self._begin(f"{names}{interruption and ', then '}{interruption}")
+        node, began = self._cluster.nodes[operations[0].node], time.monotonic()
+        victim, timer = operations[0].node, None
+        if interruption:
+            if any(isinstance(one, Migrate) for one in operations):
+                victim = random.choice(NODES)
+            delay = random.random() * sum(self._seconds.get(type(one), 0.1) for one in operations)
+            self._note(f"     {interruption} on {victim} after {delay:.3f} s")
+            arguments = interruption, victim, operations[0].name, random.random()
+            timer = threading.Timer(delay, self._interrupt, arguments)
+            timer.start()
+        submitted = [self._submit(operation) for operation in operations]
+        if timer is not None:
+            timer.join()
+        if interruption == "kill node":
+            self._cluster.restart(victim)
+        for outcome, task in submitted:
+            if task is not None:
+                task = node.ended(task)
+                error = task["error"] or {}
+                outcome.state, outcome.error = task["state"], " / ".join(error.values())
+                check_error(error.get("code", ""), str(outcome))
+            self._note(f"     {outcome}")
+            self.tally[type(outcome.operation).__name__, outcome.state] += 1
+        outcomes = [outcome for outcome, _ in submitted]
+        if len(operations) > 1:
+            self.tally["(queue)", "done"] += 1
+        if interruption:
+            hit = any(one.state not in ("done", "refused") for one in outcomes)
+            self.tally[f"({interruption} in a task)", "hit" if hit else "survived"] += 1
+        elif len(operations) == 1 and outcomes[0].state == "done":
+            self._seconds[type(operations[0])] = time.monotonic() - began
+        if interruption == "kill qemu":
+            self._wait_until_ends_are_noticed()
+        self._check(possible_states(self.model, outcomes, interruption))
+
+    def _submit(self, operation: Operation) -> tuple[Outcome, dict | None]:
+        try:
+            answer = operation.submit(self._cluster.nodes[operation.node])
+        except ApiError as exc:
+            check_error(exc.code, f"{operation}: {exc}")
+            return Outcome(operation, "refused", f"{exc} / {exc.code}"), None
+        except NO_ANSWER as exc:
+            return Outcome(operation, "unanswered", repr(exc)), None
+        return Outcome(operation, "done"), answer.get("task")
+
+    def _interrupt(self, interruption: str, at: str, name: str, position: float) -> None:
+        """Runs in a thread of its own. A refusal means that it came too late."""
+        node = self._cluster.nodes[at]
+        with suppress(ApiError):
+            if interruption == "kill node":
+                node.process.send(signal.SIGKILL)
+            elif interruption == "kill qemu":
+                self._kill_qemu(at, name)
+            elif interruption == "force stop":
+                node.call("POST", f"vms/{name}/stop", {"force": True})
+            # Cancelling vm.settle asserts that the other node is gone for good.
+            elif tasks := [one for one in node.get("tasks?state=active")["tasks"] if one["caller"]]:
+                node.call("POST", f"tasks/{tasks[int(position * len(tasks))]['id']}/cancel", {})
+
+    # --- The guest's writes ----------------------------------------------------------------------
+
+    def _write(self, name: str, random: Random) -> None:
+        """The next check reads it back."""
+        vm, view = self.model.vms[name], self._seen.views[name]
+        if vm.running:
+            vm.state.ram = next(self._numbers)
+            ram.write_mark(view["pid"], vm.state.ram)
+        if self.model.is_full(vm.node, vm.pools()) or any(
+            at == vm.node for at, _ in self.model.unmounted
+        ):
+            return
+        value = random.choice([0, *(random.randint(1, 255) for _ in range(7))])
+        # A running QEMU has the variables in its own memory.
+        if vm.state.variables and not vm.running and random.random() < 0.3:
+            disk, index = "variables", random.randrange(4)
+            vm.state.variables = vm.state.variables.written(index, value)
+            disk_bytes.write_file(self._seen.files[name][disk], "raw", index, value)
+        else:
+            disk = random.choice(sorted(vm.state.disks))
+            pool, content = vm.state.disks[disk]
+            index = random.choice([*range(8), content.size_bytes // disk_bytes.BLOCK_BYTES - 1])
+            vm.state.disks[disk] = Disk(pool, content.written(index, value))
+            if vm.running:
+                disk_bytes.write_device(view["sockets"]["monitor"], disk, index, value)
+            else:
+                disk_bytes.write_file(self._seen.files[name][disk], "qcow2", index, value)
+        self._note(f"   write {value} to block {index} of {disk} of {name}")
+
+    # --- Trouble ---------------------------------------------------------------------------------
+
+    def _may_kill_node(self) -> bool:
+        if self.done - self._node_killed_at < STEPS_BETWEEN_NODE_KILLS:
+            return False
+        self._node_killed_at = self.done
+        return True
+
+    def kill_node(self, random: Random) -> None:
+        if (name := self._choose_vm(random)) and self._may_kill_node():
+            self._write(name, random)
+            self._begin(f"kill node {self.model.vms[name].node}")
+            self._cluster.restart(self.model.vms[name].node)
+            self.tally["(kill node)", "done"] += 1
+            self._check()
+
+    def kill_qemu(self, random: Random) -> None:
+        name = self._choose_vm(random)
+        vm = self.model.vms.get(name)
+        if vm is None or not vm.running or self.model.unmounted:
+            return
+        self._write(name, random)
+        self._begin(f"kill QEMU of {name}")
+        self._kill_qemu(vm.node, name)
+        self._wait_until_ends_are_noticed()
+        vm.boot() if vm.restart == "on-failure" else vm.stop()
+        self.tally["(kill qemu)", "done"] += 1
+        self._check()
+
+    def _kill_qemu(self, at: str, name: str) -> None:
+        node = self._cluster.nodes[at]
+        if pid := node.get(f"nodes/{node.name}/vms/{name}")["pid"]:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+                self._killed_pid = pid
+
+    def _wait_until_ends_are_noticed(self) -> None:
+        def noticed() -> bool:
+            vms = [vm for node in self._cluster.nodes.values() for vm in node.get("vms")["vms"]]
+            return all(vm["pid"] != self._killed_pid for vm in vms)
+
+        wait_for(noticed, "the node to notice that QEMU has ended")
+
+    def change_space(self, random: Random) -> None:
+        """Fill a small pool that a VM uses, or free the full one."""
+        users = [vm.node for vm in self.model.vms.values() if "small" in vm.pools()]
+        if self.model.full:
+            node = self.model.full.pop()
+            self._begin(f"free the small pool of {node}")
+            self._cluster.mounts.free(node)
+            self.tally["(free pool)", "done"] += 1
+        elif users:
+            node = random.choice(users)
+            free_bytes = random.choice([0, 128 * KIB, RESERVED_BYTES, RESERVED_BYTES + 512 * KIB])
+            self._begin(f"fill the small pool of {node} but for {free_bytes} bytes")
+            self._cluster.mounts.fill(node, free_bytes)
+            self.model.full.add(node)
+            self.tally["(fill pool)", "done"] += 1
+        else:
+            return
+        self._check()
+
+    def change_mount(self, random: Random) -> None:
+        """Unmount a pool that a VM uses, or bring the unmounted one back."""
+        used = sorted({(vm.node, pool) for vm in self.model.vms.values() for pool in vm.pools()})
+        used = [one for one in used if one[1] != POOLS[0]]
+        if self.model.unmounted:
+            node, pool = self.model.unmounted.pop()
+            self._begin(f"mount the pool {pool} on {node}")
+            self._cluster.mounts.mount(node, pool)
+            # The operator looks, so that the node need not be waited for until it polls.
+            self._cluster.nodes[node].get("pools")
+            self.tally["(mount pool)", "done"] += 1
+            for name, vm in self.model.vms.items():
+                if not vm.running and self._seen.views[name]["wanted"] == "running":
+                    vm.boot()
+        elif used and random.random() < 0.4:
+            node, pool = random.choice(used)
+            self._begin(f"unmount the pool {pool} on {node}")
+            self._cluster.mounts.unmount(node, pool)
+            self.model.unmounted.add((node, pool))
+            self.tally["(unmount pool)", "done"] += 1
+        else:
+            return
+        self._check()
+
+    # --- Between episodes ------------------------------------------------------------------------
+
+    def empty_cluster(self) -> None:
+        """Delete everything through the API, after which no file of a VM or an image may be left."""
+        if self.model.full:
+            self.change_space(Random(0))
+        if self.model.unmounted:
+            self.change_mount(Random(0))
+        for name, vm in list(self.model.vms.items()):
+            if vm.protect:
+                self._perform([Protect(vm.node, name, False)])
+            self._perform([Delete(vm.node, name, True)])
+        self._empty_trash()
+        for node, name in list(self.model.images):
+            self._perform([DeleteImage(node, name)])
+        mounts = self._cluster.mounts
+        left = [
+            path for node in NODES for pool in POOLS for path in _files(mounts.storage(node, pool))
+        ]
+        assert not left, f"everything is deleted, but these files are left: {left}"
+        self.model = Model()
+        self._archives.clear()
+        self.history.clear()
+        self._node_killed_at = self.done
+
+    def _empty_trash(self) -> None:
+        for node in self._cluster.nodes.values():
+            for entry in node.get("trash")["entries"]:
+                task = node.ended(node.call("DELETE", f"trash/{entry['id']}")["task"])
+                assert task["state"] == "done", f"cannot purge {entry}: {task['error']}"
+        self.model.deleted.clear()
+
+
+def _files(pool: Path) -> list[Path]:
+    return [path for path in pool.glob("*/**/*") if path.is_file()]

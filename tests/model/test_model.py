@@ -1,0 +1,59 @@
+"""The state machine's runs, each in a process that makes namespaces of its own."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.integration.node_process import REPOSITORY
+from tests.model.__main__ import UNAVAILABLE
+from tests.prerequisites import unavailable
+from tests.sampling import soak_only
+
+pytestmark = pytest.mark.root("mounts pools, in namespaces of its own")
+
+
+def run(*options: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "tests.model", *options]
+    with subprocess.Popen(
+        command, cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
+        try:
+            output, _ = process.communicate()
+        finally:
+            process.terminate()  # Not SIGKILL: it has to end its nodes and VMs.
+    if process.returncode == UNAVAILABLE:
+        unavailable(output)
+    return subprocess.CompletedProcess(command, process.returncode, output)
+
+
+def test_a_short_seeded_run_keeps_every_disk() -> None:
+    done = run("--seed", "1", "--steps", "60")
+    assert done.returncode == 0, done.stdout
+
+
+@soak_only
+@pytest.mark.timeout(4 * 3600)
+@pytest.mark.parametrize("part", range(4))
+def test_a_long_run_on_a_fresh_seed_keeps_every_disk(part: int) -> None:
+    done = run("--steps", "2500")
+    assert done.returncode == 0, done.stdout
+
+
+@soak_only
+@pytest.mark.timeout(4 * 3600)
+@pytest.mark.parametrize(
+    ("plant", "seed", "symptom"),
+    [
+        ("stale_undo", 1, r"kill node[\s\S]*AssertionError: the nearest of"),
+        ("shrinking_resize", 1, r"AssertionError: this has to be refused: Resize"),
+        ("deleting_migration", 1, r"Migrate[\s\S]*FileNotFoundError"),
+    ],
+)
+def test_a_planted_fault_is_found(plant: str, seed: int, symptom: str) -> None:
+    done = run("--plant", plant, "--seed", str(seed), "--steps", "5000")
+    assert done.returncode == 1, done.stdout
+    assert re.search(symptom, done.stdout), done.stdout
