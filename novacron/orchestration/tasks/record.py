@@ -9,7 +9,7 @@ from pydantic import Field
 
 from novacron.component import JsonObject
 from novacron.orchestration.tasks.progress import Progress
-from novacron.vm.errors import VmError
+from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Stored, new_id
 
 
@@ -83,10 +83,13 @@ class Task(Stored):
 
 
 def check_done(task: Task) -> None:
-    """Raises VmError: it failed, or was cancelled."""
+    """Raises VmError: it failed, or was cancelled. The error keeps its class, so that a request that waited
+    for the task is refused as the task was, and not answered as an internal error."""
     if task.state != "done":
         error = task.error or {}
-        raise VmError(
+        code = error.get("code")
+        kinds = (kind for kind in VmError.__subclasses__() if kind.code == code)
+        raise next(kinds, VmError if code == "task.unexpected" else VmConflictError)(
             error.get("what") or f"{task.kind} of {task.subject} was {task.state}",
             why=error.get("why", ""),
             remedy=error.get("remedy", ""),
