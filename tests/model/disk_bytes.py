@@ -28,11 +28,6 @@ class Content(NamedTuple):
     def written(self, index: int, value: int) -> Content:
         return _content(self.size_bytes, dict(self.blocks) | {index: value})
 
-    def raw(self) -> bytes:
-        values = dict(self.blocks)
-        indexes = range(self.size_bytes // BLOCK_BYTES)
-        return b"".join(bytes([values.get(index, 0)]) * BLOCK_BYTES for index in indexes)
-
     def __repr__(self) -> str:
         return f"{self.size_bytes // 1024}K{dict(self.blocks)}"
 
@@ -48,6 +43,10 @@ def _values(data: bytes, first_index: int = 0) -> dict[int, int]:
         block = data[start : start + BLOCK_BYTES]
         found[index] = block[0] if block == block[:1] * len(block) else -1 - zlib.crc32(block)
     return found
+
+
+def content_of(raw: bytes) -> Content:
+    return _content(len(raw), _values(raw))
 
 
 class Reader:
@@ -73,7 +72,7 @@ class Reader:
     def _parse(self, path: Path) -> tuple[Content, tuple[Path, ...]]:
         data = path.read_bytes()
         if not data.startswith(b"QFI\xfb"):
-            return _content(len(data), _values(data)), (path,)
+            return content_of(data), (path,)
         name_at, name_length, bits, size, _, _, l1_at = struct.unpack_from(">QIIQIIQ", data, 8)
         (incompatible,) = struct.unpack_from(">Q", data, 72)
         assert not incompatible, f"{path} is corrupt, or uses qcow2 features {incompatible:#x}"

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Self
 
-from novacron.units import MIB
-from tests.model.disk_bytes import Content
+from tests.model.disk_bytes import BLOCK_BYTES, content_of
 from tests.model.model import Image, Model
 from tests.model.mounts import NODES
 from tests.model.nodes import Node
@@ -18,6 +17,7 @@ MOST_IMAGES = 4
 @dataclass
 class ImportImage(Operation):
     image: Image
+    raw: bytes = field(repr=False)
 
     NEEDS_VM = False
     QUEUES = False
@@ -26,16 +26,17 @@ class ImportImage(Operation):
     def choose(cls, choice: Choice) -> Self | None:
         if len(choice.model.images) >= MOST_IMAGES:
             return None
-        random, content = choice.random, Content(MIB // 2)
-        for index in random.sample(range(8), 3):
-            content = content.written(index, random.randint(1, 255))
+        random = choice.random
         kind = random.choice(["disk", "disk", "iso"])
-        image = Image(kind, random.choice(["local", "small", "shared"]), content)
-        return cls(random.choice(NODES), f"image{choice.number}", image)
+        blocks = [b"\0", b"\1CD001\1\0" if kind == "iso" else b"\0"]
+        raw = b"".join(block.ljust(BLOCK_BYTES, b"\0") for block in blocks)
+        raw += b"".join(random.randbytes(1) * BLOCK_BYTES for _ in range(4))
+        image = Image(kind, random.choice(["local", "small", "shared"]), content_of(raw))
+        return cls(random.choice(NODES), f"image{choice.number}", image, raw)
 
     def submit(self, node: Node) -> Any:
         query = f"name={self.name}&kind={self.image.kind}&pool={self.image.pool}"
-        return node.call("PUT", f"images/upload?{query}", self.image.content.raw())
+        return node.call("PUT", f"images/upload?{query}", self.raw)
 
     def apply(self, model: Model) -> None:
         require(not model.is_unmounted(self.node, {self.image.pool}), "unmounted")
