@@ -49,7 +49,7 @@ def run(cluster: Cluster, args: argparse.Namespace) -> tuple[Steps, bool]:
     for seed in count(args.seed):
         try:
             run_episode(steps, seed, args.steps)
-        except Exception:
+        except (Exception, KeyboardInterrupt):
             for node in cluster.nodes.values():
                 print(f"--- the log of {node.name} ends with\n{node.log_end()}")
             print("--- the steps of this episode", *steps.history, sep="\n")

@@ -25,6 +25,9 @@ class Checks:
         self._started_with: dict[str, object] = {}
         self._clean_with: dict[str, object] = {}
         self._waiting_for = ""
+        self._repaired = False
+        self.merges_postponed: set[str] = set()
+        """Nodes that had trouble since their last clean check. They retry merges only after seconds."""
 
     def __str__(self) -> str:
         return self._waiting_for
@@ -32,10 +35,12 @@ class Checks:
     def after_step(self, possible: Sequence[Model]) -> tuple[Model, Observation]:
         """The one of the *possible* states that the cluster is in."""
         model, seen = self._match(possible)
-        if self._start_changed_vms(model, seen):
-            model, seen = self._match([model])
+        self._repaired = False
         for name, node in self._cluster.nodes.items():
             self._check_pools(name, node, model)
+        if self._start_changed_vms(model, seen) or self._repaired:
+            model, seen = self._match([model])
+        for name, node in self._cluster.nodes.items():
             self._check_trash(name, node, model)
             node.check_log()
         return model, seen
@@ -59,6 +64,9 @@ class Checks:
         waits_for_pool = any(at == name for at, _ in model.unmounted)
         for vm in node.get("vms")["vms"]:
             reached = ("running", "paused") if vm["wanted"] == "running" else ("stopped",)
+            if vm["pending_rollback"] and not waits_for_pool:
+                self._waiting_for = f"the rollback of {vm}"
+                return False
             if vm["state"] not in reached and not (waits_for_pool and vm["state"] == "stopped"):
                 self._waiting_for = f"the wanted state of {vm}"
                 return False
@@ -105,9 +113,16 @@ class Checks:
             # Clean-up has to wait for the pool; it is checked when that is back.
             findings = [one for one in findings if one["kind"] in ("missing", "broken")]
             findings = [] if unmounted else findings
+        elif name in self.merges_postponed and {one["kind"] for one in findings} == {"unmerged"}:
+            node.call("POST", "pools/check", {"repair": True})
+            self.settle(model)
+            findings = node.call("POST", "pools/check", {})["findings"]
+            self._repaired = True
         else:
             self._clean_with[name] = inputs
         assert not findings, f"pool check on {node.name} finds {findings}"
+        if not (model.unmounted or model.full):
+            self.merges_postponed.discard(name)
 
     def _check_trash(self, name: str, node: Node, model: Model) -> None:
         entries = node.get("trash")["entries"]

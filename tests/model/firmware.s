@@ -29,10 +29,9 @@ start:  xor     %ax, %ax
         movw    $sci - start, SCI_VECTOR * 4
         movw    $0xf000, SCI_VECTOR * 4 + 2
 
-        mov     $0x1b, %ecx             # the local APIC off, so that interrupts come straight from the 8259
-        rdmsr
-        and     $~0x800, %eax
-        wrmsr
+        mov     $0xfee00000, %ebx       # the local APIC passes on the 8259's interrupts; TCG checks no segment limit
+        movl    $0x1ff, 0xf0(%ebx)
+        movl    $0x700, 0x350(%ebx)
 
         put32   0xcf8, 0x80000b40       # the PIIX4's power management: its ports, and on
         put32   0xcfc, PM+1

@@ -12,6 +12,38 @@ def _replace(owner: type, name: str, function: Any) -> None:
     setattr(owner, name, function)
 
 
+async def _nothing(*_: Any) -> None:
+    return None
+
+
+def stale_undo() -> None:
+    """The undo of a restore fails in a full pool. Later tasks pass it, and the node's next start replays it
+    on whatever the VM has become."""
+    from novacron.orchestration.tasks.queue import Tasks
+    from novacron.orchestration.vms.restores import Restores
+
+    roll_back = Restores._roll_back
+
+    async def blindly(self: Any, undo: Any) -> None:
+        vm = self._inventory.machines.get(undo.id)
+        if vm is None:
+            return
+        for disk in vm.disks:
+            await self._pools.require(self._pools.get(disk.pool), 1024**2, "a merge")
+        if vm.disks != undo.hardware.disks and {one.file for one in vm.disks}.isdisjoint(
+            file for _, file in undo.made
+        ):
+            await self._power.stop(vm, force=True, within=0)
+            changes = {"current": undo.current, "wanted": undo.wanted}
+            await self._inventory.save(vm.with_hardware(undo.hardware).model_copy(update=changes))
+        await roll_back(self, undo)
+
+    _replace(Restores, "_roll_back", blindly)
+    _replace(Tasks, "_finish_rollbacks", _nothing)
+    _replace(Tasks, "_retry_rollback", _nothing)
+    _replace(Tasks, "pending_rollback", lambda self, id: None)
+
+
 def shrinking_resize() -> None:
     """The new size is checked when the task is submitted, and QEMU is given it whatever it is by then."""
     from novacron.orchestration.vms.disks import Disks
@@ -48,9 +80,6 @@ def deleting_migration() -> None:
     async def by_name(self: Any, node: Any, pool: Any) -> tuple[str, ...]:
         return (pool.name,) if pool.name == "shared" else ()
 
-    async def unchecked(*_: Any) -> None:
-        return None
-
     async def remove_all(self: Any, step: Any) -> None:
         vm = self._inventory.machines.get(step.id)
         if vm is not None and vm.move is not None and vm.move.state == "arriving":
@@ -58,11 +87,11 @@ def deleting_migration() -> None:
         await end_arrival(self, step)
 
     _replace(SharedStorage, "_probe", by_name)
-    _replace(Preflight, "_check_storage", unchecked)
+    _replace(Preflight, "_check_storage", _nothing)
     _replace(MigrationDestination, "_end_arrival", remove_all)
 
 
-PLANTS = {plant.__name__: plant for plant in (shrinking_resize, deleting_migration)}
+PLANTS = {plant.__name__: plant for plant in (stale_undo, shrinking_resize, deleting_migration)}
 
 if __name__ == "__main__":
     PLANTS[sys.argv.pop(1)]()

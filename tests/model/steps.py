@@ -50,9 +50,11 @@ class Steps:
         if self._verbose:
             print(text, flush=True)
 
-    def _begin(self, text: str) -> None:
+    def _begin(self, text: str, trouble: bool = False) -> None:
         self.done += 1
         self._note(f"{self.done}. {text}")
+        if trouble or self.model.full or self.model.unmounted:
+            self._checks.merges_postponed.update(NODES)
 
     def _check(self, possible: Sequence[Model] = ()) -> None:
         self.model, self._seen = self._checks.after_step(possible or [self.model])
@@ -94,7 +96,7 @@ class Steps:
         self, operations: Sequence[Operation], interruption: str = "", random: Random | None = None
     ) -> None:
         names = " + ".join(type(operation).__name__ for operation in operations)
-        self._begin(f"{names}{interruption and ', then '}{interruption}")
+        self._begin(f"{names}{interruption and ', then '}{interruption}", bool(interruption))
         node, began = self._cluster.nodes[operations[0].node], time.monotonic()
         victim, timer = operations[0].node, None
         if interruption:
