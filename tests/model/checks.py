@@ -126,6 +126,10 @@ class Checks:
 
     def _check_trash(self, name: str, node: Node, model: Model) -> None:
         entries = node.get("trash")["entries"]
+        for entry in entries:
+            if entry["reason"] == "rollback" and entry["vm"] in model.rolled_back:
+                model.deleted[entry["id"]] = vm = model.rolled_back.pop(entry["vm"])
+                vm.stop()
         listed = {entry["id"] for entry in entries}
         kept = {id for vm in model.vms.values() if vm.node == name for id in vm.trash}
         kept |= {id for id, vm in model.deleted.items() if vm.node == name}

@@ -84,6 +84,8 @@ class Model:
     """Disks that the operator gave up in this step."""
     deleted: dict[str, Vm] = field(default_factory=dict)
     """Trash entries that have outlived their VMs, by id: each as the VM that it would come back as."""
+    rolled_back: dict[str, Vm] = field(default_factory=dict)
+    """New VMs whose task did not finish. If the guest had begun to run, its disks are in the trash."""
     known_images: set[Content] = field(default_factory=set)
     """A node may make its own copy of any of these, as for a migration."""
     full: set[str] = field(default_factory=set)

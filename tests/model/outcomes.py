@@ -82,6 +82,9 @@ def _following(
 
 def _rolled_back(state: Model, after: Model | None, operation: Operation) -> Iterator[Model]:
     """A rollback may have to boot the VM again, and puts disks that it ran on into the trash."""
+    if after is not None and (new := after.vms.keys() - state.vms.keys()):
+        state = deepcopy(state)
+        state.rolled_back |= {name: after.vms[name] for name in new}
     yield state
     if not operation.REBOOTS or after is None:
         return
@@ -97,9 +100,11 @@ def _rolled_back(state: Model, after: Model | None, operation: Operation) -> Ite
 
 
 def _with_qemu_ended(states: list[Model], name: str) -> list[Model]:
+    """At any point the VM may have been stopped, and booted again by its policy or by a rollback."""
     found = list(states)
+    ran = any(name in state.vms and state.vms[name].running for state in states)
     for state in states:
-        if name in state.vms and state.vms[name].running:
+        if ran and name in state.vms:
             stopped, booted = deepcopy(state), deepcopy(state)
             stopped.vms[name].stop()
             booted.vms[name].boot()

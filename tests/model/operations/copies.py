@@ -37,7 +37,7 @@ class Clone(Operation):
         require(self.snapshot in (None, *vm.snapshots), "no such snapshot")
         state = (vm.snapshots[self.snapshot] if self.snapshot else vm.state).cold()
         state.ram = 0 if self.start else None
-        model.vms[self.clone] = Vm(vm.node, vm.pool, state, vm.restart, vm.protect)
+        model.vms[self.clone] = Vm(vm.node, vm.pool, state, vm.restart)
 
 
 @dataclass
