@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from itertools import takewhile
 
@@ -132,11 +132,12 @@ class PowerCommands:
             # A rollback queued this start, and an operator's stop came in between.
             await context.commit(result={"id": vm.id, "name": vm.name})
             return
-        if vm.id not in self._power.guests:
-            self._power.restarts.pop(vm.id, None)
-            self._power.last_exit.pop(vm.id, None)
-            await self._power.start(vm)
-        await self._commit(context, vm, "running")
+        async with self._undone_if_cancelled(context, vm):
+            if vm.id not in self._power.guests:
+                self._power.restarts.pop(vm.id, None)
+                self._power.last_exit.pop(vm.id, None)
+                await self._power.start(vm)
+            await self._commit(context, vm, "running")
 
     async def _stop(self, context: TaskContext, stop: StopTask) -> None:
         if context.task.overtakes:
@@ -148,11 +149,29 @@ class PowerCommands:
 
     async def _restart(self, context: TaskContext, restart: RestartTask) -> None:
         vm = self._inventory.machine(restart.id)
-        await self._shut_down(
-            context, vm, force=restart.force, within_seconds=RESTART_SHUTDOWN_SECONDS
-        )
-        await self._power.start(self._inventory.machine(vm.id))
-        await self._commit(context, vm, "running")
+        async with self._undone_if_cancelled(context, vm):
+            await self._shut_down(
+                context, vm, force=restart.force, within_seconds=RESTART_SHUTDOWN_SECONDS
+            )
+            await self._power.start(self._inventory.machine(vm.id))
+            await self._commit(context, vm, "running")
+
+    @contextlib.asynccontextmanager
+    async def _undone_if_cancelled(self, context: TaskContext, vm: Vm) -> AsyncIterator[None]:
+        """Return *vm* to the state that was wanted before the task. This is no stored undo step, because a
+        task that the node's end interrupts is resumed, and its guest is to run on."""
+        was_running = vm.id in self._power.guests
+        try:
+            yield
+        except BaseException:
+            if context.cancelled and context.task.state != "done":
+                with trio.CancelScope(shield=True):
+                    if not was_running or vm.id not in self._power.guests:
+                        # Also a QEMU whose launch was cut short, which nobody attends.
+                        await self._power.stop(vm, force=True, within=0)
+                    if vm.wanted == "running":
+                        await self._enqueue(StartTask(id=vm.id), vm, caller="")
+            raise
 
     async def _shut_down(
         self, context: TaskContext, vm: Vm, *, force: bool, within_seconds: float

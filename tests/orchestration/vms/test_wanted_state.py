@@ -233,3 +233,28 @@ async def test_an_odd_status_concerns_only_its_vm(host, monkeypatch, answer, res
         await until(lambda: monitor.closed and state(parts, "web")["state"] == "running")
         assert (parts.power.guests[vm.id] is not guest) == restarted
         assert ("internal error" in (state(parts, "web")["last_exit"] or "")) == restarted
+
+
+@pytest.mark.parametrize("wanted", ["stopped", "running"])
+async def test_a_cancelled_launch_leaves_the_state_that_was_wanted(host, monkeypatch, wanted):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=wanted == "running", restart="no")
+        launch, launched = parts.hypervisor.start, trio.Event()
+
+        async def hang_once(*arguments, **options):
+            guest = await launch(*arguments, **options)
+            if not launched.is_set():
+                launched.set()
+                await trio.sleep_forever()
+            return guest
+
+        monkeypatch.setattr(parts.hypervisor, "start", hang_once)
+        if wanted == "running":
+            task = await parts.machines.restart(RestartVm(vm="web", force=True), "test")
+        else:
+            task = await parts.machines.start(OfVm(vm="web"), "test")
+        await launched.wait()
+        assert (await parts.tasks.cancel(task.id))["state"] == "cancelled"
+        await until(lambda: not parts.tasks.busy(vm.id))
+        assert power_state(parts) == (wanted, wanted)
+        assert (await parts.hypervisor.find_own(vm.id) is None) == (wanted == "stopped")
