@@ -86,6 +86,11 @@ def _rolled_back(state: Model, after: Model | None, operation: Operation) -> Ite
         state = deepcopy(state)
         state.rolled_back |= {name: after.vms[name] for name in new}
     yield state
+    if after is not None and operation.asks_guest_to_shut_down():
+        resumed, stopped = deepcopy(state), deepcopy(state)
+        resumed.vms[operation.name].paused = False
+        stopped.vms[operation.name].stop()
+        yield from (resumed, stopped)
     if not operation.REBOOTS or after is None:
         return
     for reboots in {False, state.vms[operation.name].running}:

@@ -93,6 +93,10 @@ class Operation(ABC):
             return "full"
         return ""
 
+    def asks_guest_to_shut_down(self) -> bool:
+        """That resumes a paused guest, and cannot be taken back."""
+        return False
+
     def vm(self, model: Model) -> Vm:
         require(self.name in model.vms, "no such VM")
         vm = model.vms[self.name]

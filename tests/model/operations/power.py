@@ -42,6 +42,9 @@ class Stop(Operation):
     def apply(self, model: Model) -> None:
         self.vm(model).stop()
 
+    def asks_guest_to_shut_down(self) -> bool:
+        return not self.FORCE
+
     def excuse(self, model: Model) -> str:
         vm = model.vms.get(self.name)
         return "stopped already" if vm and not vm.running else ""
@@ -70,6 +73,9 @@ class Restart(Operation):
 
     def apply(self, model: Model) -> None:
         self.vm(model).boot()
+
+    def asks_guest_to_shut_down(self) -> bool:
+        return not self.force
 
 
 class Pause(Operation):
