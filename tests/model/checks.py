@@ -53,7 +53,7 @@ class Checks:
             # A task on one node can start one on the other.
             return all(self._settled(name, node, model) for name, node in [*nodes, *nodes][:3])
 
-        wait_for(settled, self, seconds=60)
+        wait_for(settled, self)
 
     def _settled(self, name: str, node: Node, model: Model) -> bool:
         for task in node.get("tasks?state=active")["tasks"]:

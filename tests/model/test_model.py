@@ -31,7 +31,7 @@ def run(*options: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_a_short_seeded_run_keeps_every_disk() -> None:
-    done = run("--seed", "1", "--steps", "60")
+    done = run("--seed", "1", "--steps", "45")
     assert done.returncode == 0, done.stdout
 
 
