@@ -673,6 +673,10 @@ orchestration:
   # machine leaves it by itself: the one whose move gains most. 0: none does.
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 86400.
   rebalance_after: 0.0
+  # Seconds for which the trash keeps what a restore, a rollback, a fail-over or the removal of
+  # a disk displaced. Only time in which the node runs counts.
+  # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
+  trash_retention: 604800.0
   # Ended tasks that are kept.
   # Accepts a whole number, at least 10 and at most 100000.
   keep_tasks: 500
