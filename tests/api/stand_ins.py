@@ -301,7 +301,9 @@ class MachinesStandIn:
         self._told.append(("port", port))
         return await self.console(reference)
 
-    async def receive(self, name: str, size: int, caller: str, chunks: AsyncIterator[bytes]) -> Any:
+    async def receive(
+        self, name: str, size: int, caller: str, chunks: AsyncIterator[bytes], pool: str
+    ) -> Any:
         received = b"".join([chunk async for chunk in chunks])
         self._told.append(("receive", name, size, caller, received))
         return SimpleNamespace(id=TASK_ID)

@@ -132,5 +132,8 @@ async def call_all(directory: DataDirectory, made: list[Any]) -> None:
 
 def test_every_member_of_an_answer_is_in_the_description() -> None:
     schemas = DOCUMENT["components"]["schemas"]
-    for kind in Answer.__subclasses__():
+    kinds = Answer.__subclasses__()
+    # Private ones only carry a VM's settings into the answers that extend them.
+    kinds += [one for kind in kinds if kind.__name__[0] == "_" for one in kind.__subclasses__()]
+    for kind in (kind for kind in kinds if kind.__name__[0] != "_"):
         assert schemas[kind.__name__]["description"]

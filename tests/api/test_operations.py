@@ -117,7 +117,7 @@ async def test_fields_come_from_path_query_and_body_by_name(node: Node) -> None:
         ({"name": None}, "body.name", "it is a text"),
         ({"memory": 1}, "body.memory", "did you mean memory_bytes?"),
         ({"autostrat": "last"}, "body.autostrat", "did you mean autostart?"),
-        ({"colour": "red"}, "body.colour", "there is no such field; there are name, image"),
+        ({"colour": "red"}, "body.colour", "there is no such field; there are cpus, cpu_model"),
         ({"restart": "maybe"}, "body.restart", "it is one of always, on-failure, no"),
         ({"start": "yes"}, "body.start", "it is true or false"),
         ({"ready": "soon"}, "body.ready", "it is one of started, agent, tcp:PORT"),

@@ -73,7 +73,7 @@ def list_pools(args: argparse.Namespace) -> int:
         for pool in answer["pools"]
     ]
     lines = [table(("name", "size", "free", "shared", "state", "path"), rows)]
-    lines += [cell(pool["why"]) for pool in answer["pools"] if pool["why"]]
+    lines += [cell(pool["why"]) for pool in answer["pools"] if pool.get("why")]
     return print_answer(args, answer, "\n".join(lines))
 
 

@@ -238,9 +238,9 @@ def test_tasks_are_listed_watched_and_cancelled(
 
 def test_pools_and_the_node(run: Run, node: DataDirectory, rest: Answers) -> None:
     pool = {"name": "local", "path": "/p", "shared": False, "size_bytes": 2048, "free_bytes": 1024}
-    rest.by_path["/api/v1/pools"] = (200, {"pools": [pool]})
+    rest.by_path["/api/v1/pools"] = (200, {"pools": [pool | {"state": "available"}]})
     assert run("pool", *at(node))[1].splitlines()[1].split() == [
-        "local", "2.0", "KiB", "1.0", "KiB", "no", "/p",
+        "local", "2.0", "KiB", "1.0", "KiB", "no", "available", "/p",
     ]  # fmt: skip
     capacity = {
         "cordoned": True,
