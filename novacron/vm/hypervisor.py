@@ -301,12 +301,6 @@ class Hypervisor:
             memory_bytes=machine.memory_bytes,
         )
 
-    def path(self, disk: Disk) -> Path:
-        return self._pools.get(disk.pool).path / disk.file
-
-    def machine_directory(self, machine: Vm) -> Path:
-        return self._pools.get(machine.pool).path / "machines" / machine.id
-
 
 def _prepare(directory: Path) -> None:
     """An empty place for the sockets of a QEMU that is about to start. What its console and QEMU said

@@ -75,6 +75,14 @@ class Host:
         end_processes(DataDirectory(self.root))
 
 
+def disk_path(parts, disk) -> Path:
+    return parts.pools.get(disk.pool).path / disk.file
+
+
+def vm_directory(parts, vm) -> Path:
+    return parts.pools.get(vm.pool).path / "machines" / vm.id
+
+
 async def ended(parts, task):
     """The result of *task*, which must succeed."""
     done = await parts.tasks.ended(task.id)
@@ -163,7 +171,7 @@ async def shell(parts, text, name="web"):
 def layers(parts, name="web"):
     """The disk's name for each of its qcow2 files, which must all be sound."""
     machine = parts.inventory.machine(name)
-    found = sorted(parts.hypervisor.machine_directory(machine).glob("*.qcow2"))
+    found = sorted(vm_directory(parts, machine).glob("*.qcow2"))
     for file in found:
         command = ["qemu-img", "check", "-U", "-f", "qcow2", file]
         checked = subprocess.run(command, capture_output=True, text=True)

@@ -20,7 +20,7 @@ from novacron.cluster.state.etcd.member import Member
 from novacron.orchestration.failover.engine import DESCRIPTION
 from novacron.orchestration.requests import DeleteVm, EditVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from tests.orchestration.hosts import Host, create, state, until
+from tests.orchestration.hosts import Host, create, disk_path, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.twins import Switchboard
 
@@ -139,7 +139,7 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         await until(lambda: holder.process("db"), "a start from the replica")
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
         [promoted, *_] = holder.parts.inventory.machine(db.id).disks
-        assert content(holder.parts.hypervisor.path(promoted))[0] == 1
+        assert content(disk_path(holder.parts, promoted))[0] == 1
         assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
 
         # The first node, back with what it had on record, leaves it there.

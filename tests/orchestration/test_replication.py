@@ -25,7 +25,16 @@ from novacron.orchestration.requests import (
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import written
 from novacron.vm.storage import replica_files, volumes
-from tests.orchestration.hosts import MIB, Host, bring, create, ended, state, until
+from tests.orchestration.hosts import (
+    MIB,
+    Host,
+    bring,
+    create,
+    disk_path,
+    ended,
+    state,
+    until,
+)
 from tests.orchestration.replicas import content, hurry, next_round, write
 
 BLOCK = blocks.BLOCK
@@ -41,7 +50,7 @@ def without_pauses(monkeypatch):
 
 def disks(parts, name="db"):
     machine = parts.inventory.machine(name)
-    return {disk.name: content(parts.hypervisor.path(disk)) for disk in written(machine)}
+    return {disk.name: content(disk_path(parts, disk)) for disk in written(machine)}
 
 
 async def replica(parts):
@@ -252,7 +261,7 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, m
         assert disks(b, "db-2") == disks(a)
         assert clone.kernel == b.inventory.image("kernel").id
         assert pool.place(volumes.variables_file(clone.id)).read_bytes() == b"boot order"
-        assert all(b.hypervisor.path(disk).exists() for disk in clone.disks)
+        assert all(disk_path(b, disk).exists() for disk in clone.disks)
 
         await b.swarm.replicas.delete("db")
         assert (await next_round(a))["sent_bytes"] == MIB

@@ -6,7 +6,15 @@ import trio
 from novacron.orchestration.requests import CloneVm, DeleteSnapshot, MigrateVm, TakeSnapshot
 from novacron.orchestration.vms import layers
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.hosts import MIB, create, ended, restore, take, until
+from tests.orchestration.hosts import (
+    MIB,
+    create,
+    disk_path,
+    ended,
+    restore,
+    take,
+    until,
+)
 from tests.sampling import soak_only
 from tests.vm.disk_files import content, write
 
@@ -14,14 +22,14 @@ BLOCK = 65536
 
 
 def first_bytes(parts, name, count):
-    disk = content(parts.hypervisor.path(parts.inventory.machine(name).disks[0]), 0, count * BLOCK)
+    disk = content(disk_path(parts, parts.inventory.machine(name).disks[0]), 0, count * BLOCK)
     return list(disk[::BLOCK])
 
 
 async def write_block(parts, number):
     vm = parts.inventory.machine("web")
     if (guest := parts.power.guests.get(vm.id)) is None:
-        write(parts.hypervisor.path(vm.disks[0]), number * BLOCK, BLOCK, number + 1)
+        write(disk_path(parts, vm.disks[0]), number * BLOCK, BLOCK, number + 1)
         return
     for command in (f"write -P {number + 1} {number * BLOCK} {BLOCK}", "flush"):
         line = f'qemu-io -d device-root/virtio-backend "{command}"'

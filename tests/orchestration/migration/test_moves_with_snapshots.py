@@ -17,6 +17,7 @@ from tests.orchestration.hosts import (
     boot_with_disk,
     bring,
     create,
+    disk_path,
     ended,
     layers,
     restore,
@@ -102,7 +103,7 @@ async def test_what_stands_on_an_image_brings_it_or_finds_it(hosts, tmp_path, kn
         for name, size in (("second", 12), ("first", 8)):
             await restore(b, name)
             disk = b.inventory.machine("web").disks[0]
-            path = b.hypervisor.path(disk)
+            path = disk_path(b, disk)
             assert content(path) == CONTENT
             links = json.loads(
                 qemu_img("info", "--output=json", "--backing-chain", "-f", "qcow2", path)

@@ -22,6 +22,7 @@ from tests.orchestration.hosts import (
     layers,
     shell,
     state,
+    vm_directory,
 )
 
 
@@ -72,7 +73,7 @@ async def test_copies_of_a_machine_from_an_image_share_the_image(host, tmp_path)
         await bring(parts, "base", disk, "disk")
         await create(parts, "web", image="base", disk_bytes=None, start=False)
         await clone(parts, "copy")
-        directory = parts.hypervisor.machine_directory(parts.inventory.machine("copy"))
+        directory = vm_directory(parts, parts.inventory.machine("copy"))
         assert next(directory.glob("root*.qcow2")).stat().st_blocks * 512 < MIB
         assert parts.images.view("base")["used_by"] == ["copy", "web"]
         with pytest.raises(VmConflictError, match="there is a virtual machine copy already"):

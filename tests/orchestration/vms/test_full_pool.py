@@ -7,7 +7,15 @@ import trio
 
 from novacron.orchestration.requests import DeleteSnapshot, OfVm
 from novacron.orchestration.vms import layers as overlays
-from tests.orchestration.hosts import MIB, create, ended, layers, take, until
+from tests.orchestration.hosts import (
+    MIB,
+    create,
+    disk_path,
+    ended,
+    layers,
+    take,
+    until,
+)
 from tests.prerequisites import tmpfs
 from tests.vm.disk_files import content, write
 
@@ -35,7 +43,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
     async with host.running(pools={"small": str(small_pool)}) as parts:
 
         def disk():
-            return parts.hypervisor.path(parts.inventory.machine("web").disks[0])
+            return disk_path(parts, parts.inventory.machine("web").disks[0])
 
         async def delete(name):
             fill(small_pool / "filler")

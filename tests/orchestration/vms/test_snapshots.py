@@ -34,6 +34,7 @@ from tests.orchestration.hosts import (
     state,
     take,
     until,
+    vm_directory,
 )
 from tests.sampling import share
 
@@ -99,9 +100,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert len(layers(parts)) == 1
         await write(parts, "four")
         assert await read(parts) == ["four", "four"]
-        assert not list(
-            parts.hypervisor.machine_directory(parts.inventory.machine("web")).glob("*.memory")
-        )
+        assert not list(vm_directory(parts, parts.inventory.machine("web")).glob("*.memory"))
 
         # From the record alone it starts with all of that.
         await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
