@@ -19,6 +19,7 @@ from tests.model.checks import Checks, check_error
 from tests.model.model import Disk, Model, Vm
 from tests.model.mounts import NODES, POOLS
 from tests.model.nodes import NO_ANSWER, RESERVED_BYTES, ApiError, Cluster, wait_for
+from tests.model.observation import Observation
 from tests.model.operations.images import DeleteImage
 from tests.model.operations.operation import Choice, Operation
 from tests.model.operations.vms import Create, Delete, Migrate, Protect
@@ -52,7 +53,7 @@ class Steps:
 
     def _begin(self, text: str, trouble: bool = False) -> None:
         self.done += 1
-        self._note(f"{self.done}. {text}")
+        self._note(f"{self.done}. {time.strftime('%H:%M:%S', time.gmtime())} {text}")
         if trouble or self.model.full or self.model.unmounted:
             self._checks.merges_postponed.update(NODES)
 
@@ -130,7 +131,12 @@ class Steps:
             self._seconds[type(operations[0])] = time.monotonic() - began
         if interruption == "kill qemu":
             self._wait_until_ends_are_noticed()
-        self._check(possible_states(self.model, outcomes, interruption))
+        try:
+            possible = possible_states(self.model, outcomes, interruption)
+        except AssertionError:
+            Observation(self._cluster)  # Fails on a lost file, which is the graver symptom.
+            raise
+        self._check(possible)
 
     def _submit(self, operation: Operation) -> tuple[Outcome, dict | None]:
         try:

@@ -49,8 +49,8 @@ def test_a_long_run_on_a_fresh_seed_keeps_every_disk(part: int) -> None:
     ("plant", "seed", "symptom"),
     [
         ("stale_undo", 1, r"kill node[\s\S]*AssertionError: the nearest of"),
-        ("shrinking_resize", 1, r"AssertionError: this has to be refused: Resize"),
-        ("deleting_migration", 1, r"Migrate[\s\S]*FileNotFoundError"),
+        ("shrinking_resize", 2, r"AssertionError: this has to be refused: Resize"),
+        ("deleting_migration", 3, r"Migrate[\s\S]*FileNotFoundError"),
     ],
 )
 def test_a_planted_fault_is_found(plant: str, seed: int, symptom: str) -> None:

@@ -192,7 +192,3 @@ class Migrate(Operation):
         here = super().pools(model)
         there = {pool for _, pool in here} | model.image_pools(self.to)
         return here | {(self.to, pool) for pool in there}
-
-    def excuse(self, model: Model) -> str:
-        vm = model.vms.get(self.name)
-        return "undeclared" if vm and "undeclared" in vm.pools() else super().excuse(model)
