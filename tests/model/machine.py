@@ -12,15 +12,16 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from tests.model.operations import WEIGHTS
 from tests.model.operations.images import ImportImage
 from tests.model.operations.operation import Operation
-from tests.model.operations.vms import Create
+from tests.model.operations.vms import Create, Delete, Migrate
 from tests.model.steps import Steps
 
-RULES_PER_EPISODE = 80
+RULES_PER_EPISODE = 60
 
 Kinds = list[type[Operation]]
 RANDOM = st.randoms(use_true_random=True)
 KIND = st.sampled_from([kind for kind, weight in WEIGHTS.items() for _ in range(weight)])
 _QUEUED = KIND.filter(lambda kind: kind.QUEUES)
+_IN_PLACE = _QUEUED.filter(lambda kind: kind not in (Delete, Migrate))
 QUEUE = st.lists(_QUEUED, min_size=2, max_size=4) | _QUEUED.map(lambda kind: [kind] * 3)
 INTERRUPTION = st.sampled_from(["cancel", "cancel", "kill qemu", "force stop", "kill node"])
 
@@ -77,6 +78,14 @@ class ClusterMachine(RuleBasedStateMachine):
     def trouble(self, trouble: Callable[..., None], kind: type[Operation], random: Random) -> None:
         self._take(trouble, random)
         self._take(Steps.operate, [kind], random)
+
+    @rule(
+        change=st.sampled_from([Steps.change_space, Steps.change_space, Steps.change_mount]),
+        phases=st.tuples(*[st.lists(_IN_PLACE, min_size=3, max_size=3)] * 3),
+        random=RANDOM,
+    )
+    def outage(self, change: Callable[..., None], phases: list[Kinds], random: Random) -> None:
+        self._take(Steps.outage, change, phases, random)
 
 
 def run_episode(steps: Steps, episode_seed: int, last_step: int) -> None:

@@ -7,7 +7,7 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -25,7 +25,7 @@ from tests.model.operations.operation import Choice, Operation
 from tests.model.operations.vms import Create, Delete, Migrate, Protect
 from tests.model.outcomes import Outcome, possible_states
 
-STEPS_BETWEEN_NODE_KILLS = 12
+STEPS_BETWEEN_NODE_KILLS = 8
 """A boot costs as much as several other steps."""
 
 
@@ -40,6 +40,8 @@ class Steps:
         """How long each kind took last, to aim interruptions at."""
         self._node_killed_at = 0
         self._killed_pid = -1
+        self._focus = ""
+        """The VM that all steps are about for now."""
         self.done = 0
         self.history: list[str] = []
         """Of this episode."""
@@ -87,6 +89,8 @@ class Steps:
     def _choose_vm(self, random: Random) -> str:
         """Mostly one whose pool is in trouble, if there is any."""
         model = self.model
+        if self._focus in model.vms:
+            return self._focus
         weights = [
             1 + 6 * model.is_full(vm.node, vm.pools()) + model.is_unmounted(vm.node, vm.pools())
             for vm in model.vms.values()
@@ -234,9 +238,30 @@ class Steps:
 
         wait_for(noticed, "the node to notice that QEMU has ended")
 
+    def outage(
+        self,
+        change: Callable[[Steps, Random], None],
+        phases: Sequence[Sequence[type[Operation]]],
+        random: Random,
+    ) -> None:
+        """One VM is used before, during and after trouble with its pool, and then its node is killed.
+        What a failed task leaves behind shows only after such a sequence, which chance rarely makes."""
+        names = [name for name, vm in self.model.vms.items() if "small" in vm.pools()]
+        if not names or self.model.full or self.model.unmounted:
+            return
+        self._focus = random.choice(names)
+        for kinds, then in zip(phases, (change, change, Steps.kill_node), strict=True):
+            for kind in kinds:
+                self.operate([kind], random)
+            then(self, random)
+        self._focus = ""
+
+    def _vms_in_focus(self) -> list[Vm]:
+        return [vm for name, vm in self.model.vms.items() if self._focus in ("", name)]
+
     def change_space(self, random: Random) -> None:
         """Fill a small pool that a VM uses, or free the full one."""
-        users = [vm.node for vm in self.model.vms.values() if "small" in vm.pools()]
+        users = [vm.node for vm in self._vms_in_focus() if "small" in vm.pools()]
         if self.model.full:
             node = self.model.full.pop()
             self._begin(f"free the small pool of {node}")
@@ -255,7 +280,7 @@ class Steps:
 
     def change_mount(self, random: Random) -> None:
         """Unmount a pool that a VM uses, or bring the unmounted one back."""
-        used = sorted({(vm.node, pool) for vm in self.model.vms.values() for pool in vm.pools()})
+        used = sorted({(vm.node, pool) for vm in self._vms_in_focus() for pool in vm.pools()})
         used = [one for one in used if one[1] != POOLS[0]]
         if self.model.unmounted:
             node, pool = self.model.unmounted.pop()
@@ -267,7 +292,7 @@ class Steps:
             for name, vm in self.model.vms.items():
                 if not vm.running and self._seen.views[name]["wanted"] == "running":
                     vm.boot()
-        elif used and random.random() < 0.4:
+        elif used and (self._focus or random.random() < 0.4):
             node, pool = random.choice(used)
             self._begin(f"unmount the pool {pool} on {node}")
             self._cluster.mounts.unmount(node, pool)
