@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 from collections.abc import Collection
 from functools import partial
@@ -20,7 +21,7 @@ from novacron.orchestration.vms.trash.entries import entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
 from novacron.vm.devices.registry import create_files, writable_disks
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.spec import Vm
@@ -174,6 +175,12 @@ class Provisioner:
         await self._power.stop(vm, force=True, within=0)
         for pool in await self._trash.available(pools_of_vm(vm) - set(but)):
             await driver_for(self._pools, pool.name).delete_vm(vm.id)
+        # It may have had a disk in any other pool. A change to a new pool would give it an identity.
+        for pool in self._pools.all():
+            other = pool.name not in {*pools_of_vm(vm), *but}
+            if other and self._pools.status(pool).state == "available":
+                with contextlib.suppress(VmError):
+                    await driver_for(self._pools, pool.name).delete_vm_if_empty(vm.id)
         await trio.to_thread.run_sync(
             lambda: shutil.rmtree(self._hypervisor.directory(vm.id), ignore_errors=True)
         )

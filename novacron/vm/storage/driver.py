@@ -182,6 +182,10 @@ class PoolDriver(ABC):
     async def delete_vm(self, vm_id: str) -> None:
         """Delete all volumes of a VM. Harmless if there are none."""
 
+    @abstractmethod
+    async def delete_vm_if_empty(self, vm_id: str) -> None:
+        """Delete what :meth:`create_vm` made, unless the VM has anything in it."""
+
     # --- QEMU ------------------------------------------------------------------------------------
 
     @abstractmethod

@@ -6,6 +6,7 @@ import trio
 from novacron.orchestration.requests import (
     AddDisk,
     DeleteSnapshot,
+    DeleteVm,
     OfVm,
     RemoveDisk,
     ResizeDisk,
@@ -151,3 +152,16 @@ async def test_what_cannot_be_is_refused_with_a_remedy(host, tmp_path):
         await add(parts, "data", pool="other")
         await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
         await add(parts, "more", pool="other")
+
+
+async def test_a_deleted_vm_leaves_nothing_in_a_pool_that_it_once_used(host, tmp_path):
+    pools = {name: tmp_path / name for name in ("once", "never")}
+    for place in pools.values():
+        place.mkdir()
+    async with host.running(pools={name: str(place) for name, place in pools.items()}) as parts:
+        await create(parts, "web", start=False)
+        await add(parts, "data", pool="once")
+        await remove(parts, "data")
+        await ended(parts, await parts.machines.delete(DeleteVm(vm="web"), "test"))
+        assert not list((pools["once"] / "machines").iterdir())
+        assert not list(pools["never"].iterdir())

@@ -264,6 +264,14 @@ class DirectoryDriver(PoolDriver):
         async with self._changing():
             await trio.to_thread.run_sync(remove)
 
+    async def delete_vm_if_empty(self, vm_id: str) -> None:
+        def remove() -> None:
+            with contextlib.suppress(OSError):  # It is not there, or holds files.
+                self._directory(vm_id).rmdir()
+
+        async with self._changing():
+            await trio.to_thread.run_sync(remove)
+
     def _directory(self, vm_id: str) -> Path:
         if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
             raise ValueError(f"{vm_id!r} is no id")
