@@ -48,7 +48,7 @@ def test_a_long_run_on_a_fresh_seed_keeps_every_disk(part: int) -> None:
 @pytest.mark.parametrize(
     ("plant", "seed", "symptom"),
     [
-        ("stale_undo", 1, r"kill node[\s\S]*AssertionError: the nearest of"),
+        ("stale_undo", 31, r"Restore.*: failed[\s\S]*kill node.*\nTraceback"),
         ("shrinking_resize", 2, r"AssertionError: this has to be refused: Resize"),
         ("deleting_migration", 3, r"Migrate[\s\S]*FileNotFoundError"),
     ],
