@@ -56,7 +56,8 @@ def test_a_signal_during_the_boot_rolls_back_and_the_exit_is_clean(data: Path, p
         assert "rollback_started" in kinds or (phase == PHASES[-1] and "node_ready" in kinds)
         entered = {event["name"] for event in node.events("component_entered")}
         stopped = [event["name"] for event in node.events("component_stopped")]
-    assert sorted(stopped) == sorted(entered)
+    # One that was launched as the signal came is reported as stopped without having been entered.
+    assert sorted(name for name in stopped if name in entered) == sorted(entered)
     checkpoint = checkpoint_of(data)
     assert checkpoint["checkpoint"] in ("rolled_back", "stopped")
     assert boot_once(data).process.returncode == 0

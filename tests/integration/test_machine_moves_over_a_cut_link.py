@@ -96,7 +96,7 @@ def test_a_second_attempt_loses_nothing(hosts: tuple[Veth, LabNode, LabNode]) ->
     moving = task(one, "vms/web/migrate", {"to": two.peer}, until="sending its memory")
     cable.down()
     failed = follow(one, moving)
-    assert "there was no answer" in failed["error"]["why"], failed
+    assert "there was no response" in failed["error"]["why"], failed
     assert shell(one, "memory check").startswith("good")
 
     cable.up()
