@@ -49,12 +49,13 @@ def run(cluster: Cluster, args: argparse.Namespace) -> tuple[Steps, bool]:
     for seed in count(args.seed):
         try:
             run_episode(steps, seed, args.steps)
-        except (Exception, KeyboardInterrupt):
+        except (Exception, KeyboardInterrupt) as exc:
             for node in cluster.nodes.values():
                 print(f"--- the log of {node.name} ends with\n{node.log_end()}")
             print("--- the steps of this episode", *steps.history, sep="\n")
             print(traceback.format_exc(limit=-3))
-            print(f"FAILED at step {steps.done}; repeat this episode with --seed {seed}")
+            how = "FAILED" if isinstance(exc, Exception) else "INTERRUPTED"
+            print(f"{how} at step {steps.done}; repeat this episode with --seed {seed}")
             return steps, False
         print(f"seed {seed} passed, {steps.done} steps so far", flush=True)
         if steps.done >= args.steps:
