@@ -204,6 +204,7 @@ class Parts:
             self.power,
             self.tasks,
             self.provisioner,
+            restores,
             self.admission,
             peers,
             self.pool_sharing,

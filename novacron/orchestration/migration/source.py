@@ -54,6 +54,7 @@ from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.power import Power, check_here
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.restores import Restores
 from novacron.vm.devices.registry import drive_of, migration_blockers, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
@@ -94,6 +95,7 @@ class MigrationSource:
         power: Power,
         tasks: Tasks,
         provisioner: Provisioner,
+        restores: Restores,
         admission: Admission,
         peers: Peers,
         pool_sharing: PoolSharing,
@@ -105,6 +107,7 @@ class MigrationSource:
         self._power = power
         self._tasks = tasks
         self._provisioner = provisioner
+        self._restores = restores
         self._admission = admission
         self._peers = peers
         self._node_name = node_name
@@ -325,8 +328,9 @@ class MigrationSource:
         flow: MoveFlow,
     ) -> JsonObject:
         node = Node(arguments.node, arguments.node_name)
+        check_here(self._inventory.machine(arguments.id))
+        await self._restores.clean_up_now(task, arguments.id)
         vm = self._inventory.machine(arguments.id)
-        check_here(vm)
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving")
         stopped = vm.id not in self._power.guests

@@ -14,7 +14,7 @@ from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.layers import Layers, MergeOverlays
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.trash.entries import (
@@ -261,7 +261,19 @@ class Restores:
         with trio.CancelScope(shield=True):
             await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
+    async def clean_up_now(self, context: TaskContext, vm_id: str) -> None:
+        """Do the clean-ups that wait behind the calling task, which is about to take the VM away from them."""
+        for task in self._tasks.active(vm_id):
+            if task.kind in (CleanUpTask.KIND, MergeOverlays.KIND):
+                # Leftovers must not keep a VM from leaving; `pool check` names them.
+                with contextlib.suppress(VmError):
+                    await self._delete_unused(context, CleanUpTask.model_validate(task.arguments))
+
     async def _clean_up(self, context: TaskContext, arguments: CleanUpTask) -> None:
+        await self._delete_unused(context, arguments)
+        await context.commit()
+
+    async def _delete_unused(self, context: TaskContext, arguments: CleanUpTask) -> None:
         vm = self._inventory.machines.get(arguments.id)
         # A rollback that is still due needs the copies of state files.
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
@@ -270,7 +282,6 @@ class Restores:
             for file in set(arguments.files) - needed:
                 await driver_for(self._pools, vm.pool).delete(file)
             await self._layers.tidy(vm.id, arguments.gone, context)
-        await context.commit()
 
 
 def as_it_was(vm: Vm, snapshot: Snapshot) -> Vm:

@@ -9,6 +9,7 @@ from novacron.orchestration.requests import (
     DeleteVm,
     MigrateVm,
     ResizeDisk,
+    RestoreSnapshot,
 )
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.hosts import (
@@ -25,6 +26,7 @@ from tests.orchestration.hosts import (
     take,
     until,
 )
+from tests.orchestration.vms.test_wanted_state import hold
 from tests.vm.disk_files import CONTENT, content, qcow2_disk, qemu_img
 
 
@@ -153,3 +155,17 @@ async def test_an_image_in_such_a_pool_is_kept_for_what_went_to_the_other_node(h
             await a.images.delete("debian")
         await ended(b, await b.machines.delete(DeleteVm(vm="web"), "test"))
         await a.images.delete("debian")
+
+
+async def test_a_migration_queued_behind_a_restore_leaves_no_orphan(hosts, tmp_path):
+    (tmp_path / "team").mkdir()
+    shared = {"pools": {"team": str(tmp_path / "team")}, "shared_pools": ("team",)}
+    async with hosts[0].running(**shared) as a, hosts[1].running(**shared) as b:
+        vm = await create(a, "web", pool="team", start=False)
+        await take(a, "one")
+        release = await hold(a, vm)
+        await a.machines.restore(RestoreSnapshot(vm="web", snapshot="one"), "test")
+        migration = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+        release.set()
+        await ended(a, migration)
+        assert layers(b) == ["root", "root"], "the snapshot, and the overlay that is written to"
