@@ -126,6 +126,7 @@ class Steps:
             self._note(f"     {outcome}")
             self.tally[type(outcome.operation).__name__, outcome.state] += 1
         outcomes = [outcome for outcome, _ in submitted]
+        assert interruption or all(one.state != "unanswered" for one in outcomes), "no answer"
         if len(operations) > 1:
             self.tally["(queue)", "done"] += 1
         if interruption:
