@@ -67,7 +67,7 @@ def test_machines_outlive_two_dead_nodes_and_a_split(site: Site) -> None:
     name = next(iter(alone.machines()))
     alone.run("vm", "edit", name, "--autostart", "always")
     with split(site, [alone]), mute(site, [unheard]):
-        assert "shares" in alone.run("vm", "edit", name, "--restart", "always", fails=1)
+        assert "quorum" in alone.run("vm", "edit", name, "--restart", "always", fails=1)
         site.until_counting(rest)
         assert alone.machines()[name]["state"] == "paused"
         site.create(rest[0], "late", *SURVIVES)
