@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron.durable import fsync_directory
+from novacron.durable import fsync_directory, make_directory
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage import qemu_img, volumes
@@ -112,7 +112,7 @@ async def move(pool: Pool, source: str, target: str) -> bool:
                 why=f"{new} exists",
                 remedy="run `novacron pool check`",
             )
-        new.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+        make_directory(new.parent, 0o711)
         old.rename(new)
         for directory in (new.parent, new.parent.parent, old.parent):
             fsync_directory(directory)
