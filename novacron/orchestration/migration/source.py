@@ -127,17 +127,13 @@ class MigrationSource:
         vm = self._inventory.machine(wanted.vm)
         check_here(vm)
         node = await self._peers.find(wanted.to)
-        offer = await self._describe(vm, node, offline=wanted.offline)
         try:
-            offer = await self._storage.describe(offer, node)
-            await self._send_offer(node, offer, dry_run=True)
-        except VmError as exc:
-            why = f"{exc.what}: {exc.why}" if exc.why else exc.what
-            raise type(exc)(
-                f"{vm.name} cannot migrate to {node.name}",
-                why=why,
-                remedy=exc.remedy,
-            ) from exc
+            await self._check_now(vm, node, offline=wanted.offline)
+        except (VmError, OSError):
+            # A task that changed the VM meanwhile may have merged or deleted the files that were checked.
+            # The migration checks again when it runs.
+            if self._inventory.machine(vm.id) is vm:
+                raise
         promise = None
         if wanted.deadline_seconds or wanted.floor_bps:
             promise = promises.promise(wanted, await self.dry_run(wanted, patient=False), asked_at)
@@ -152,6 +148,19 @@ class MigrationSource:
             promise=promise,
         )
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
+
+    async def _check_now(self, vm: Vm, node: Node, *, offline: bool) -> None:
+        offer = await self._describe(vm, node, offline=offline)
+        try:
+            offer = await self._storage.describe(offer, node)
+            await self._send_offer(node, offer, dry_run=True)
+        except VmError as exc:
+            why = f"{exc.what}: {exc.why}" if exc.why else exc.what
+            raise type(exc)(
+                f"{vm.name} cannot migrate to {node.name}",
+                why=why,
+                remedy=exc.remedy,
+            ) from exc
 
     async def plan(self, wanted: MigrateVm) -> Node:
         """The node that a VM could go to now. Raises NovaCronError: it could not, in the words of that

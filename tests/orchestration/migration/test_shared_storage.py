@@ -4,7 +4,7 @@ import pytest
 
 from novacron.orchestration.migration import messages
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.requests import DeleteVm, MigrateVm, StopVm
+from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, RemoveDisk, StopVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
@@ -53,6 +53,29 @@ async def test_two_directories_of_one_name_are_not_shared(hosts, tmp_path, probe
         await create(a, "web", pool="team", start=False)
         with pytest.raises(VmUnavailableError):
             await move(a, "b")
+
+
+async def test_a_disk_that_is_removed_during_the_check_does_not_refuse_the_migration(
+    hosts, tmp_path
+):
+    for host in hosts:
+        mount(host, "team", tmp_path, declared=True)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        vm = await create(a, "web", pool="team", start=False)
+        await ended(
+            a, await a.machines.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
+        )
+        serve = hosts[1].peers.methods["vm.offer"]
+
+        async def remove_first(node, body):
+            hosts[1].peers.answer("vm.offer", serve)
+            await ended(a, await a.machines.remove_disk(RemoveDisk(vm="web", disk="data"), "test"))
+            await until(lambda: not a.tasks.busy(vm.id))
+            return await serve(node, body)
+
+        hosts[1].peers.answer("vm.offer", remove_first)
+        await move(a, "b")
+        assert [disk.name for disk in b.inventory.machine("web").disks] == ["root"]
 
 
 async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared(hosts, tmp_path):
