@@ -22,7 +22,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage.driver import OverlaySwitch
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.pools import Pools, PoolUnavailableError
 from novacron.vm.storage.volumes import Volume, new_name, volumes_of
 
 log = logging.getLogger("novacron.vms")
@@ -179,7 +179,7 @@ class Layers:
             await self._free(id, volumes, running)
         except BaseException as exc:
             self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
-            if not isinstance(exc, VmCapacityError | VmConflictError):
+            if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
                 raise
             log.warning(
                 "merging overlays is postponed: %s: %s", exc.what, exc.why, extra={"vm": id}
@@ -208,7 +208,7 @@ class Layers:
             guest = await self.guest(id)
             # An export reads its snapshot without holding the VM. Deleting that snapshot merges later.
             delete_only = delete_only or _is_exported(vm)
-            refusals = []
+            refusals: list[VmError] = []
             try:
                 for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):
                     names = [one.name for one in discarded if one.pool == pool]
@@ -217,7 +217,8 @@ class Layers:
                         await driver_for(self._pools, pool).merge_unneeded(
                             id, owner, names, report, delete_only=delete_only
                         )
-                    except VmCapacityError as exc:
+                    except (VmCapacityError, PoolUnavailableError) as exc:
+                        # The other pools' chains do not depend on this one.
                         refusals.append(exc)
             except VmUnresponsiveError:
                 if guest is None or not await _has_exited(guest):

@@ -277,7 +277,7 @@ class Restores:
         vm = self._inventory.machines.get(arguments.id)
         # A rollback that is still due needs the copies of state files.
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
-            await self._trash.available(pools_of_vm(vm))
+            await self._trash.available([vm.pool])
             needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
             for file in set(arguments.files) - needed:
                 await driver_for(self._pools, vm.pool).delete(file)

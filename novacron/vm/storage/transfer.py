@@ -209,6 +209,7 @@ class Staging:
 
     def __init__(self) -> None:
         self._files: dict[SnapshotFile, StagedVolume] = {}
+        self._discarded = False
 
     def __contains__(self, file: SnapshotFile) -> bool:
         return file in self._files
@@ -224,11 +225,15 @@ class Staging:
         self._files[file] = await driver.stage(
             file.file, chunks, file.size_bytes, backing=file.below, image=image
         )
+        if self._discarded:
+            # The migration ended while this file was on its way.
+            await self.discard()
 
     async def publish(self) -> None:
         for staged in self._files.values():
             await staged.publish()
 
     async def discard(self) -> None:
-        for staged in self._files.values():
-            await staged.discard()
+        self._discarded = True
+        while self._files:
+            await self._files.popitem()[1].discard()

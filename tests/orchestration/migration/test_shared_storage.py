@@ -8,6 +8,7 @@ from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, Remove
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
+from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.hosts import MIB, create, ended, failure, until
 from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
 
@@ -150,3 +151,17 @@ async def test_a_forced_stop_during_a_migration_leaves_one_stopped_vm(hosts):
 def test_messages_keep_the_fields_that_earlier_releases_use(message, fields):
     names = {field.alias or name for name, field in message.model_fields.items()}
     assert set(fields.split()) <= names
+
+
+async def test_a_file_that_arrives_after_its_migration_ended_is_discarded(hosts):
+    staging = transfer.Staging()
+
+    async def chunks():
+        yield b"me"
+        await staging.discard()
+        yield b"mory"
+
+    async with hosts[0].running() as parts:
+        file = transfer.SnapshotFile(pool="local", file="machines/1/1.memory", size_bytes=6)
+        await staging.receive(file, driver_for(parts.pools, "local"), None, chunks())
+        assert not list(parts.pools.get("local").incoming.iterdir())

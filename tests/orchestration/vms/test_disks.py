@@ -29,6 +29,7 @@ from tests.orchestration.hosts import (
     shell,
     state,
     until,
+    vm_directory,
 )
 
 
@@ -165,3 +166,19 @@ async def test_a_deleted_vm_leaves_nothing_in_a_pool_that_it_once_used(host, tmp
         await ended(parts, await parts.machines.delete(DeleteVm(vm="web"), "test"))
         assert not list((pools["once"] / "machines").iterdir())
         assert not list(pools["never"].iterdir())
+
+
+async def test_an_absent_pool_of_a_snapshot_does_not_hold_up_the_clean_up_in_others(host, tmp_path):
+    other = tmp_path / "other"
+    other.mkdir()
+    async with host.running(pools={"other": str(other)}) as parts:
+        vm = await create(parts, "web", start=False)
+        await add(parts, "data", pool="other")
+        await ended(parts, await parts.machines.snapshot(TakeSnapshot(vm="web", name="s"), "test"))
+        await remove(parts, "data")
+        await until(lambda: not parts.tasks.busy(vm.id))
+        other.rename(tmp_path / "unmounted")
+        await add(parts, "logs")
+        await remove(parts, "logs")
+        await until(lambda: not parts.tasks.busy(vm.id))
+        assert not list(vm_directory(parts, vm).glob("logs*"))
