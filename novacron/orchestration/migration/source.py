@@ -127,12 +127,14 @@ class MigrationSource:
         vm = self._inventory.machine(wanted.vm)
         check_here(vm)
         node = await self._peers.find(wanted.to)
+        was_busy = bool(self._tasks.busy(vm.id))
         try:
             await self._check_now(vm, node, offline=wanted.offline)
-        except (VmError, OSError):
-            # A task that changed the VM meanwhile may have merged or deleted the files that were checked.
-            # The migration checks again when it runs.
-            if self._inventory.machine(vm.id) is vm:
+        except (VmError, OSError) as exc:
+            # A task may have deleted the files or ended the QEMU that were being checked. The migration
+            # checks again when it runs.
+            interfered = was_busy and isinstance(exc, VmUnresponsiveError)
+            if self._inventory.machine(vm.id) is vm and not interfered:
                 raise
         promise = None
         if wanted.deadline_seconds or wanted.floor_bps:
