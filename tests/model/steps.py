@@ -179,6 +179,9 @@ class Steps:
             at == vm.node for at, _ in self.model.unmounted
         ):
             return
+        # A paused guest writes nothing, and after a memory snapshot its QEMU aborts on a write.
+        if vm.paused:
+            return
         value = random.choice([0, *(random.randint(1, 255) for _ in range(7))])
         # A running QEMU has the variables in its own memory.
         if vm.state.variables and not vm.running and random.random() < 0.3:
