@@ -109,7 +109,7 @@ class CreateVm(_NewSettings):
         None,
         description="Size of its first disk, in bytes. Null: that of the image; without one, no disk.",
     )
-    pool: Reference = Field("local", description="Pool that its disks lie in.")
+    pool: Reference = Field("local", description="Storage pool for its disks.")
     kernel: Reference | None = Field(
         None, description="Image of the kind boot: a kernel to start directly."
     )

@@ -142,7 +142,7 @@ class Preflight:
         view = self._admission.view(running)
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
         cpus = view["cpus_limit"] - view["cpus_committed"]
-        return f"{wanted} of {readable(free)}, {vm.cpus} of {cpus} processors"
+        return f"{wanted} of {readable(free)}, {vm.cpus} of {cpus} vCPUs"
 
     async def _disks(
         self, offer: Offer, adaptation: Adaptation, vm: Vm, *, files_received: bool

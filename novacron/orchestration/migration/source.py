@@ -535,7 +535,7 @@ class MigrationSource:
 
     async def _settle(self, task: TaskContext, arguments: Settle) -> None:
         """Ask the other node until it says whether it has the VM. Whoever cancels this says that it
-        never will: the VM goes on here."""
+        never will: the VM resumes here."""
         vm = self._inventory.machines.get(arguments.id)
         move = vm.move if vm is not None else None
         if vm is None or move is None or move.state != "leaving":

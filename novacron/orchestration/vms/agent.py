@@ -33,7 +33,7 @@ log = logging.getLogger("novacron.agent")
 LOOK = 2.0
 """Seconds between two looks at machines that wait for space."""
 ROOM = 64 * MIB
-"""Bytes that must be free before a machine that ran out of space goes on, or a twentieth of a small
+"""Bytes that must be free before a VM that ran out of space resumes, or a twentieth of a small
 pool; doubled each time it does so again, so that a disk that stays nearly full does not make it stop
 and go."""
 MOST_DOUBLINGS = 6
@@ -92,7 +92,7 @@ class Agent:
     # --- Full disks ------------------------------------------------------------------------------
 
     async def _give_space_back(self) -> None:
-        """Let machines that were paused for want of space go on, once there is some."""
+        """Resume the VMs that a full pool paused, once it has space."""
         while True:
             await trio.sleep(LOOK)
             for id, guest in list(self._power.guests.items()):
@@ -126,7 +126,7 @@ class Agent:
         if free >= min(ROOM, size // 20) * 2 ** (times - 1):
             with contextlib.suppress(VmError):
                 await guest.resume()
-                log.info("a machine goes on: there is space again", extra={"vm": machine.name})
+                log.info("VM resumed: its pool has space again", extra={"vm": machine.name})
 
     # --- Consoles --------------------------------------------------------------------------------
 

@@ -113,10 +113,10 @@ class Power:
             self._attend(self._hypervisor.adopt(machine, process))
         elif machine is not None:
             # Another node of this host has taken it.
-            log.warning("a machine runs that this node has not started", extra={"vm": machine.name})
+            log.warning("another node started this VM", extra={"vm": machine.name})
         elif ours:
             log.warning(
-                "a machine runs that is not on record; it is left alone",
+                "a running VM has no record; it is left running",
                 extra={"vm": id, "pid": process.pid},
             )
 

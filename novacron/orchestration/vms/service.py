@@ -102,7 +102,7 @@ class Machines:
     # --- Looking ---------------------------------------------------------------------------------
 
     def list(self) -> Sequence[JsonObject]:
-        """All, by name. Asks nobody: a machine that hangs holds up no list."""
+        """All, by name. Queries no QEMU, so a hung VM does not block the list."""
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [

@@ -37,7 +37,7 @@ async def save(
     between: Callable[[], Awaitable[None]],
     progress: Progress | None,
 ) -> Saved:
-    """Save the guest's memory to the new volume *name*. It runs on meanwhile, and stands still only for
+    """Save the guest's memory to the new volume *name*. It keeps running, and is paused only for
     what it wrote last and for *between*, which sees its disks as its memory does.
 
     Where this fails or is cut off, :func:`let_go` sees to the guest.
