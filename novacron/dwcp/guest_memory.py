@@ -200,6 +200,9 @@ async def _joined(
     async def backward() -> None:
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await back(near)
+        if outward:
+            # A QEMU that has written its last byte waits on the return path, and notices nothing else.
+            _shut(ours, socket.SHUT_WR)
 
     try:
         async with trio.open_nursery() as nursery:

@@ -20,6 +20,7 @@ from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.hardware import memory as ask_memory
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration import metrics, promises
+from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, load_of
 from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
 from novacron.orchestration.migration.forecast import Load
@@ -73,15 +74,12 @@ from novacron.vm.storage.transfer import SnapshotFile
 log = logging.getLogger("novacron.vm")
 
 SHUTDOWN_SECONDS = 120.0
-"""Seconds that a guest has to shut down before it moves offline; more for a large one."""
+"""For a guest to shut down before an offline migration; more for a large one."""
 PREPARE_SECONDS = 3600.0
 """For the destination to create disks and start QEMU. It has deadlines of its own, and is asked each second
 whether it is still there."""
 CACHE_SHARE = 0.5
 """The share of free memory that may cache sent pages, so that changes travel as differences."""
-PEER_TIMEOUT_SECONDS = 20.0
-"""Seconds without an response of the other node after which a VM stays here."""
-POLL_INTERVAL_SECONDS = 1.0
 RETRY_SECONDS = 2.0
 """Seconds between two questions to a node that may have the VM."""
 
@@ -282,9 +280,9 @@ class MigrationSource:
         self._moves[move] = None
         try:
             node = Node(arguments.node, arguments.node_name)
-            async with self._while_it_answers(node) as watching:
+            async with watch_destination(self._peers, node, move) as watch:
                 with promises.sharing(self._peers, move, task.task.subject, arguments) as flow:
-                    result = await self._move(task, arguments, move, watching, flow)
+                    result = await self._move(task, arguments, move, watch, flow)
         except BaseException as exc:
             vm = self._inventory.machines.get(arguments.id)
             # Where the other node may have it, that is known when it has answered.
@@ -300,42 +298,12 @@ class MigrationSource:
         if "downtime_seconds" in result:
             metrics.DOWNTIME.observe(result["downtime_seconds"])
 
-    @contextlib.asynccontextmanager
-    async def _while_it_answers(self, node: Node) -> AsyncIterator[trio.CancelScope]:
-        """Cancel the block once *node* has not answered for too long, unless the scope that is given is
-        cancelled before. Raises VmError then."""
-        watching = trio.CancelScope()
-        lost = False
-
-        async def watch() -> None:
-            nonlocal lost
-            with watching:
-                until = trio.current_time() + PEER_TIMEOUT_SECONDS
-                while trio.current_time() < until:
-                    await trio.sleep(POLL_INTERVAL_SECONDS)
-                    with trio.move_on_at(until), contextlib.suppress(NovaCronError):
-                        await LEAVING.call(self._peers, node.id, LeavingRequest(move=""))
-                        until = trio.current_time() + PEER_TIMEOUT_SECONDS
-                lost = True
-                nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch)
-            yield watching
-            watching.cancel()
-        if lost:
-            raise VmError(
-                "the VM stays on this node",
-                why=f"there was no response from {node.name} for {PEER_TIMEOUT_SECONDS:g} s",
-                remedy=f"check {node.name} and restore connectivity, then migrate again",
-            )
-
     async def _move(
         self,
         task: TaskContext,
         arguments: Migrate,
         id: str,
-        watching: trio.CancelScope,
+        watch: DestinationWatch,
         flow: MoveFlow,
     ) -> JsonObject:
         node = Node(arguments.node, arguments.node_name)
@@ -370,6 +338,7 @@ class MigrationSource:
         prepared = await PREPARE.call(
             self._peers, node.id, prepare, timeout_seconds=PREPARE_SECONDS
         )
+        watch.prepared = True
         indexes = [indexed[id] for id in prepared.images]
         # This decides which files are deleted here afterwards.
         shared = transfer.owned_pools(vm).intersection(prepared.shared)
@@ -416,7 +385,7 @@ class MigrationSource:
                 memory = self._sending_memory(task, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
             # Where it may have the VM, only its response counts.
-            watching.cancel()
+            watch.stop()
             # On record before the other node may run it: not even this node's next run will.
             await self._inventory.modify(vm.id, partial(_handed_over, offer, move))
             asked_at = trio.current_time()

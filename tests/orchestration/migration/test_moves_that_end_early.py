@@ -7,6 +7,7 @@ import trio
 
 from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.vm.errors import VmConflictError
+from novacron.vm.live import migration, mirroring
 from tests.orchestration.hosts import create, ended, until
 from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
 
@@ -48,6 +49,49 @@ async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
         here, name, other = (b, "a", a) if there else (a, "b", b)
         await until(lambda: nothing_is_left(other), "the end of what was prepared")
         await move(here, name)
+
+
+async def fails_and_leaves_nothing(a, b):
+    task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+    with trio.fail_after(60):
+        assert (await a.tasks.ended(task.id)).state == "failed"
+    await until(lambda: nothing_is_left(b), "the end of what was prepared")
+    assert await runs(a)
+
+
+async def test_one_whose_memory_stream_closes_after_the_last_byte_fails(hosts, monkeypatch):
+    """QEMU has nothing left to write then, so only the end of the return path can tell it."""
+    finishing, until_done = trio.Event(), migration.until_done
+
+    async def wait_for_confirmation(guest):
+        finishing.set()
+        await until_done(guest)
+
+    async def never_confirm(arrival, guest, stream):
+        while True:
+            with trio.move_on_after(0.3) as idle:
+                await stream.receive_some()
+            if idle.cancelled_caught and finishing.is_set():
+                return
+
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        monkeypatch.setattr(migration, "until_done", wait_for_confirmation)
+        monkeypatch.setattr(b.arrivals, "_take_memory", never_confirm)
+        await fails_and_leaves_nothing(a, b)
+
+
+@pytest.mark.slow
+async def test_one_that_the_destination_cancels_ends_wherever_the_source_waits(hosts, monkeypatch):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+
+        async def cancel_and_stall(*_):
+            await b.tasks.cancel(b.tasks.list("active")[0]["id"])
+            await trio.sleep_forever()
+
+        monkeypatch.setattr(mirroring, "until_equal", cancel_and_stall)
+        await fails_and_leaves_nothing(a, b)
 
 
 async def test_a_drain_that_is_cancelled_leaves_the_rest_where_they_run(hosts):

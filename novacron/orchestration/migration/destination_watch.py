@@ -1,0 +1,84 @@
+"""Ends a migration on its source when the destination is gone or has given up, wherever the source waits."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.migration.messages import FOUND, LEAVING, FoundRequest, LeavingRequest
+from novacron.orchestration.peers import Node, Peers
+from novacron.vm.errors import VmError, VmNotFoundError
+
+PEER_TIMEOUT_SECONDS = 20.0
+POLL_INTERVAL_SECONDS = 1.0
+GRACE_SECONDS = 2.0
+"""For QEMU to report the same failure, with a more precise cause."""
+
+
+class DestinationWatch:
+    def __init__(self, peers: Peers, node: Node, migration_id: str) -> None:
+        self._peers = peers
+        self._node = node
+        self._migration_id = migration_id
+        self._scope = trio.CancelScope()
+        self.prepared = False
+        """Whether the destination waits for disks and memory. Until then, it answers a call with its failure."""
+        self.failure: VmError | None = None
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def run(self, migration: trio.CancelScope) -> None:
+        with self._scope:
+            self.failure = await self._wait_for_failure()
+            migration.cancel()
+
+    async def _wait_for_failure(self) -> VmError:
+        name = self._node.name
+        deadline = trio.current_time() + PEER_TIMEOUT_SECONDS
+        while trio.current_time() < deadline:
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+            try:
+                with trio.move_on_at(deadline):
+                    await self._poll()
+                    deadline = trio.current_time() + PEER_TIMEOUT_SECONDS
+            except VmNotFoundError:
+                await trio.sleep(GRACE_SECONDS)
+                return VmError(
+                    "the VM stays on this node",
+                    why=f"the migration failed or was cancelled on {name}",
+                    remedy=f"see the tasks of {name}, then migrate again",
+                )
+            except NovaCronError:
+                continue
+        return VmError(
+            "the VM stays on this node",
+            why=f"there was no response from {name} for {PEER_TIMEOUT_SECONDS:g} s",
+            remedy=f"check {name} and restore connectivity, then migrate again",
+        )
+
+    async def _poll(self) -> None:
+        """Raises VmNotFoundError: the destination no longer expects the VM."""
+        if self.prepared:
+            # Every release answers this at once: any number of pages is more than -1.
+            request = FoundRequest(move=self._migration_id, read=-1)
+            await FOUND.call(self._peers, self._node.id, request)
+        else:
+            await LEAVING.call(self._peers, self._node.id, LeavingRequest(move=""))
+
+
+@contextlib.asynccontextmanager
+async def watch_destination(
+    peers: Peers, node: Node, migration_id: str
+) -> AsyncIterator[DestinationWatch]:
+    """Cancel the block and raise VmError when the destination fails, until the watch is stopped."""
+    watch = DestinationWatch(peers, node, migration_id)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch.run, nursery.cancel_scope)
+        yield watch
+        watch.stop()
+    if watch.failure is not None:
+        raise watch.failure
