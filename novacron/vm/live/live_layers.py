@@ -43,15 +43,15 @@ async def let_go(guest: Guest) -> None:
         while state not in ("cancelled", "completed", "failed"):
             await trio.sleep(LOOK)
             state = (await guest.execute("query-migrate")).get("status")
+    # QEMU reports the migration's end a moment before it accepts `cont`.
+    while (status := (await guest.execute("query-status"))["status"]) == "finish-migrate":  # noqa: ASYNC110
+        await trio.sleep(LOOK / 25)
     mark = guest.directory / MARK
     if await trio.to_thread.run_sync(mark.exists):
         await guest.execute("cont", within=SLOW)
         await trio.to_thread.run_sync(lambda: mark.unlink(missing_ok=True))
-    elif (await guest.execute("query-status"))["status"] == "postmigrate":
-        # Once QEMU has saved a memory it gives the disks up, until the guest goes on. One that its
-        # operator paused does so for the moment that this takes.
-        await guest.execute("cont", within=SLOW)
-        await guest.execute("stop", within=SLOW)
+    elif status == "postmigrate":
+        await guest.reactivate_disks(SLOW)
 
 
 # --- Overlays ----------------------------------------------------------------------------------------

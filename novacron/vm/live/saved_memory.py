@@ -61,8 +61,7 @@ async def save(
                 # QEMU knows only that its socket was closed.
                 _check_written(guest, copy.error)
                 raise
-            if held:
-                await let_go(guest)
+            await let_go(guest)
             paused = trio.current_time() - guest.stopped_at if held else 0.0
             await _set(guest, stop_between=False)
             await copy.done.wait()

@@ -112,6 +112,7 @@ class Guest:
         self.internal_error = False
         """Whether KVM gave up on a vCPU. Such a guest cannot continue, so its QEMU is ended."""
         self._clock_behind = trio.Event()
+        self._reactivating = False
         self.ended = trio.Event()
         self.settled = trio.Event()
         """Set by its keeper once it has drawn the consequences of the end."""
@@ -257,6 +258,8 @@ class Guest:
 
     def _event(self, name: str, data: JsonObject) -> None:
         match name:
+            case "STOP" | "RESUME" if self._reactivating:
+                pass
             case "STOP":
                 self.stopped_at = trio.current_time()
                 if self.full is None:
@@ -389,6 +392,19 @@ class Guest:
             raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
         if before != "running":
             self._clock_behind.set()
+
+    async def reactivate_disks(self, within: float) -> None:
+        """Make QEMU take back the disks that it released when it saved the memory; the VM stays paused.
+
+        Only ``cont`` does that, and permits another migration. ``stop`` is already in QEMU's socket by
+        then, so the vCPUs run for an instant even if this node is slow or dies.
+        """
+        self._reactivating = True
+        try:
+            await self.execute("cont", followed_by="stop", within=within)
+            self._take((await self.execute("query-status", within=within))["status"])
+        finally:
+            self._reactivating = False
 
     async def _query_status(self) -> str:
         return str((await self.execute("query-status"))["status"])

@@ -94,10 +94,12 @@ class Monitor:
         within: float = DEADLINE,
         descriptor: int | None = None,
         pid: int | None = None,
+        followed_by: str = "",
     ) -> Any:
         """Send *command* to QEMU and return its result. *descriptor* travels with it.
 
         With QEMU's *pid*, the seconds of *within* count only while that process does nothing.
+        The command *followed_by* is sent in the same write, and its result is ignored.
 
         Raises:
           QmpError: QEMU refused it.
@@ -108,12 +110,14 @@ class Monitor:
         message: JsonObject = {"execute": command, "id": number}
         if arguments:
             message["arguments"] = dict(arguments)
+        messages = [message, {"execute": followed_by}] if followed_by else [message]
+        lines = b"".join(json.dumps(one).encode() + b"\n" for one in messages)
         reply = self._waiting[number] = _Reply()
         began = trio.current_time()
         try:
             with trio.fail_after(within):
                 async with self._turn:
-                    await self._send(json.dumps(message).encode() + b"\n", descriptor)
+                    await self._send(lines, descriptor)
                 if pid is None:
                     await reply.came.wait()
             if pid is not None and not await wait_while_active(reply.came, pid, within):

@@ -8,6 +8,7 @@ from novacron.orchestration.requests import (
     DeleteSnapshot,
     DeleteVm,
     MigrateVm,
+    OfVm,
     ResizeDisk,
     RestoreSnapshot,
 )
@@ -169,3 +170,25 @@ async def test_a_migration_queued_behind_a_restore_leaves_no_orphan(hosts, tmp_p
         release.set()
         await ended(a, migration)
         assert layers(b) == ["root", "root"], "the snapshot, and the overlay that is written to"
+
+
+@pytest.mark.slow
+async def test_a_paused_vm_stays_paused_and_usable_after_a_memory_snapshot(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        guest = a.power.guests[(await create(a, "web")).id]
+        await a.machines.pause(OfVm(vm="web"))
+        resumed_at = guest.resumed_at
+        await take(a, "first")
+        assert (await guest.execute("query-status"))["status"] == "paused"
+        line = 'qemu-io -d device-root/virtio-backend "write -P 7 0 4k"'
+        assert not await guest.execute("human-monitor-command", {"command-line": line})
+        resize = ResizeDisk(vm="web", disk="root", size_bytes=2 * MIB)
+        await ended(a, await a.machines.resize_disk(resize, "test"))
+        await take(a, "second")
+        deletion = DeleteSnapshot(vm="web", snapshot="first")
+        await ended(a, await a.machines.delete_snapshot(deletion, "test"))
+        assert (guest.state, guest.resumed_at) == ("paused", resumed_at)
+        await move(a, "b")
+        [arrived] = b.power.guests.values()
+        assert not (await arrived.execute("query-status"))["running"]
+        assert content(disk_path(b, b.inventory.machine("web").disks[0]), 0, 1) == b"\7"
