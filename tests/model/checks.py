@@ -80,6 +80,7 @@ class Checks:
         )
         assert not wrong, f"the nearest of {len(possible)} possible states:\n" + "\n".join(wrong)
         model.images, model.displaced, model.discarded = seen.model.images, [], []
+        model.deleted = seen.model.deleted
         for name, vm in model.vms.items():
             vm.trash = seen.model.vms[name].trash
         return model, seen
@@ -125,14 +126,9 @@ class Checks:
             self.merges_postponed.discard(name)
 
     def _check_trash(self, name: str, node: Node, model: Model) -> None:
-        entries = node.get("trash")["entries"]
-        for entry in entries:
-            if entry["reason"] == "rollback" and entry["vm"] in model.rolled_back:
-                model.deleted[entry["id"]] = vm = model.rolled_back.pop(entry["vm"])
-                vm.stop()
-        listed = {entry["id"] for entry in entries}
-        kept = {id for vm in model.vms.values() if vm.node == name for id in vm.trash}
-        kept |= {id for id, vm in model.deleted.items() if vm.node == name}
+        listed = {entry["id"] for entry in node.get("trash")["entries"]}
+        owners = (*model.vms.values(), *model.deleted.values())
+        kept = {id for vm in owners if vm.node == name for id in vm.trash}
         assert listed == kept, f"{node.name} lists the trash entries {listed}, but has {kept}"
 
 

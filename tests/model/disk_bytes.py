@@ -78,7 +78,11 @@ class Reader:
         assert not incompatible, f"{path} is corrupt, or uses qcow2 features {incompatible:#x}"
         values, below = {}, ()
         if name_at:
-            backing, below = self._cached(path.parent / data[name_at:][:name_length].decode())
+            name = Path(data[name_at:][:name_length].decode())
+            # The name may lead through the VM's directory, which has moved to the trash.
+            if path.parent.parent.name == "trash" and name.parent.name != "images":
+                name = Path(name.name)
+            backing, below = self._cached(path.parent / name)
             values = dict(backing.blocks)
         cluster = 1 << bits
         # The disks are so small that one L2 table maps all of each.

@@ -53,6 +53,11 @@ class Vm:
     def stop(self) -> None:
         self.state.ram, self.paused = None, False
 
+    def remains(self) -> Vm:
+        """What is left once it is deleted, or its creation is rolled back."""
+        state = State({}, self.state.variables)
+        return Vm(self.node, self.pool, state, self.restart, self.protect, trash=self.trash)
+
     def kept_disks(self) -> list[dict[str, Disk]]:
         return [one.disks for one in (*self.snapshots.values(), *self.trash.values())]
 
@@ -83,9 +88,7 @@ class Model:
     discarded: list[dict[str, Disk]] = field(default_factory=list)
     """Disks that the operator gave up in this step."""
     deleted: dict[str, Vm] = field(default_factory=dict)
-    """Trash entries that have outlived their VMs, by id: each as the VM that it would come back as."""
-    rolled_back: dict[str, Vm] = field(default_factory=dict)
-    """New VMs whose task did not finish. If the guest had begun to run, its disks are in the trash."""
+    """By name, the remains of VMs that are gone. Only those with trash entries outlive the step."""
     known_images: set[Content] = field(default_factory=set)
     """A node may make its own copy of any of these, as for a migration."""
     full: set[str] = field(default_factory=set)
@@ -99,22 +102,30 @@ class Model:
     def is_unmounted(self, node: str, pools: set[str]) -> bool:
         return any((node, pool) in self.unmounted for pool in pools)
 
+    def pools_of(self, name: str) -> set[str]:
+        """Also those of the VM's trash entries whose ids are not known yet."""
+        displaced = [one.disks for one in self.displaced if one.vm == name]
+        return self.vms[name].pools() | {one.pool for disks in displaced for one in disks.values()}
+
     def image_pools(self, node: str) -> set[str]:
         return {image.pool for (at, _), image in self.images.items() if at == node}
 
 
 def differences(expected: Model, found: Model) -> list[str]:
     """Why *found* is not what *expected* allows; empty if it is."""
-    wrong = list(_differing("vms", _predictable_part(found, expected), expected.vms))
+    deleted = {name: replace(vm, trash={}) for name, vm in expected.deleted.items()} | found.deleted
+    wrong = list(_differing("vms", _predictable_part(found.vms, expected.vms), expected.vms))
+    wrong += _differing("deleted", _predictable_part(deleted, expected.deleted), expected.deleted)
     images = {
         key: image
         for key, image in found.images.items()
         if key in expected.images or image.content not in expected.known_images
     }
     wrong += _differing("images", images, expected.images)
-    for name, vm in found.vms.items():
+    known = expected.deleted | expected.vms
+    for name, vm in (deleted | found.vms).items():
         displaced = [_contents(one.disks) for one in expected.displaced if one.vm == name]
-        before = expected.vms[name].trash if name in expected.vms else {}
+        before = known[name].trash if name in known else {}
         kept = set().union(*map(_contents, [vm.state.disks, *vm.kept_disks(), *expected.discarded]))
         wrong += [
             f"the trash entry {id} of {name} holds {entry.disks}, which nothing displaced"
@@ -134,10 +145,10 @@ def _contents(disks: dict[str, Disk]) -> set[tuple[str, Content]]:
     return {(name, disk.content) for name, disk in disks.items()}
 
 
-def _predictable_part(found: Model, expected: Model) -> dict[str, Vm]:
+def _predictable_part(found: dict[str, Vm], expected: dict[str, Vm]) -> dict[str, Vm]:
     vms = {}
-    for name, vm in found.vms.items():
-        known = expected.vms.get(name, vm)
+    for name, vm in found.items():
+        known = expected.get(name, vm)
         trash = {id: disks for id, disks in vm.trash.items() if id in known.trash}
         vms[name] = replace(vm, trash=trash, saved_marks=known.saved_marks)
     return vms

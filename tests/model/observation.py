@@ -31,6 +31,8 @@ class Observation:
             for id, record in records.items():
                 assert record["name"] not in self.views, f"{record['name']} is on both nodes"
                 self._add_vm(name, record, node.get(f"vms/{id}"))
+            for folder in node.records("trash").values():
+                self._add_deleted_vm(name, folder)
             records = node.records("image")
             for image in node.get("images")["images"]:
                 path = self._path(name, image["pool"], f"images/{records[image['id']]['file']}")
@@ -41,6 +43,25 @@ class Observation:
 
     def _path(self, node: str, pool: str, file: str) -> Path:
         return self._mounts.storage(node, pool) / file
+
+    def _add_deleted_vm(self, node: str, folder: Any) -> None:
+        record = folder.get("vm")
+        assert record, f"the trash of node-{node} holds orphaned files: {folder}"
+        name, pool, directories = record["name"], record["pool"], folder["directories"]
+        assert name not in self.model.deleted, f"{name} is in the trash twice"
+
+        def moved(pool: str, file: str) -> str:
+            return f"{directories[pool]}/{Path(file).name}"
+
+        state = self._state(node, pool, record | {"disks": []}, {}, moved(pool, VARIABLES_FILE))
+        vm = Vm(node, pool, state, record["restart"], record.get("protect", False))
+        for entry in record["snapshots"]:
+            pools = {disk["id"]: disk["pool"] for disk in entry["hardware"]["disks"]}
+            files = {id: moved(pools[id], file) for id, file in entry["disks"].items()}
+            variables = _saved_variables(entry)
+            variables = variables and moved(pool, variables)
+            vm.trash[entry["id"]] = self._state(node, pool, entry["hardware"], files, variables)
+        self.model.deleted[name] = vm
 
     def _add_vm(self, node: str, record: Any, view: Any) -> None:
         name, pool = view["name"], record["pool"]
@@ -54,7 +75,7 @@ class Observation:
         sizes = {disk_name: disk.content.size_bytes for disk_name, disk in state.disks.items()}
         assert shown == sizes, f"{name} shows disks of {shown} bytes, but they have {sizes}"
         for snapshot in record["snapshots"]:
-            variables = next(iter(snapshot.get("state_files", {}).values()), None)
+            variables = _saved_variables(snapshot)
             kept = self._state(node, pool, snapshot["hardware"], snapshot["disks"], variables)
             if snapshot.get("displaced"):
                 vm.trash[snapshot["id"]] = kept
@@ -92,6 +113,11 @@ class Observation:
                 state.disks[disk["name"]] = Disk(disk["pool"], content)
             elif disk["kind"] == "cdrom" and disk["file"]:
                 state.iso = self._reader.content(self._path(node, disk["pool"], disk["file"]))
-        if hardware["firmware"] == "uefi" and variables:
+        # An entry that holds a removed disk does not bring variables back.
+        if hardware["firmware"] == "uefi" and variables and (not files or "root" in state.disks):
             state.variables = self._reader.content(self._path(node, pool, variables))
         return state
+
+
+def _saved_variables(snapshot: Any) -> str | None:
+    return next(iter(snapshot.get("state_files", {}).values()), None)

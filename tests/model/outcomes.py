@@ -16,6 +16,7 @@ class Outcome:
     state: str
     """done, refused (when it was submitted), failed, cancelled or unanswered."""
     error: str = ""
+    code: str = ""
 
     def __str__(self) -> str:
         return f"{self.operation}: {self.state} {self.error}".rstrip()
@@ -31,7 +32,9 @@ def possible_states(before: Model, outcomes: Sequence[Outcome], interruption: st
     name = outcomes[0].operation.name
     states = _with_qemu_ended([before], name) if ends_qemu else [before]
     earlier = list(states)
-    for outcome in outcomes:
+    for index, outcome in enumerate(outcomes):
+        if _lost_its_target(outcome, outcomes[:index]):
+            continue
         states = [
             after for state in states for after in _following(state, outcome, earlier, interruption)
         ]
@@ -40,9 +43,17 @@ def possible_states(before: Model, outcomes: Sequence[Outcome], interruption: st
             raise AssertionError(f"this has to {has_to}: {outcome}")
         if ends_qemu:
             states = _with_qemu_ended(states, name)
-        states = [state for index, state in enumerate(states) if state not in states[:index]]
+        states = [state for at, state in enumerate(states) if state not in states[:at]]
         earlier += states
     return states
+
+
+def _lost_its_target(outcome: Outcome, ahead: Sequence[Outcome]) -> bool:
+    """A task refers to its disk or snapshot by id, and does nothing to another that has taken the name."""
+    target = outcome.operation.target()
+    if target is None or outcome.code != "vm.not_found":
+        return False
+    return any(one.state == "done" and one.operation.may_replace(target) for one in ahead)
 
 
 def _applied(model: Model, operation: Operation) -> Model | None:
@@ -84,7 +95,10 @@ def _rolled_back(state: Model, after: Model | None, operation: Operation) -> Ite
     """A rollback may have to boot the VM again, and puts disks that it ran on into the trash."""
     if after is not None and (new := after.vms.keys() - state.vms.keys()):
         state = deepcopy(state)
-        state.rolled_back |= {name: after.vms[name] for name in new}
+        for name in new if operation.CREATES else ():
+            state.deleted[name] = after.vms[name].remains()
+            state.displaced.append(Displaced(name, after.vms[name].state.disks))
+            state.discarded.append(after.vms[name].state.disks)
     yield state
     if after is not None and operation.asks_guest_to_shut_down():
         resumed, stopped = deepcopy(state), deepcopy(state)

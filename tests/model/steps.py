@@ -122,7 +122,8 @@ class Steps:
                 task = node.ended(task)
                 error = task["error"] or {}
                 outcome.state, outcome.error = task["state"], " / ".join(error.values())
-                check_error(error.get("code", ""), str(outcome))
+                outcome.code = error.get("code", "")
+                check_error(outcome.code, str(outcome))
             self._note(f"     {outcome}")
             self.tally[type(outcome.operation).__name__, outcome.state] += 1
         outcomes = [outcome for outcome, _ in submitted]

@@ -21,6 +21,8 @@ class Clone(Operation):
     snapshot: str | None
     start: bool
 
+    CREATES = True
+
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
         if len(choice.model.vms) >= MOST_VMS:

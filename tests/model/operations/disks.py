@@ -10,7 +10,7 @@ from tests.model.disk_bytes import Content
 from tests.model.model import Disk, Displaced, Model
 from tests.model.mounts import POOLS
 from tests.model.nodes import Node
-from tests.model.operations.operation import Choice, Operation, require
+from tests.model.operations.operation import Choice, Operation, Target, require
 
 
 @dataclass
@@ -34,6 +34,9 @@ class AddDisk(Operation):
         require(self.disk not in vm.state.disks, "name taken")
         require(not model.is_unmounted(vm.node, {self.pool}), "unmounted")
         vm.state.disks[self.disk] = Disk(self.pool, Content(MIB))
+
+    def may_replace(self, target: Target) -> bool:
+        return target == ("disk", self.disk)
 
     def pools(self, model: Model) -> set[tuple[str, str]]:
         pools = super().pools(model)
@@ -72,6 +75,9 @@ class Resize(Operation):
         require(size_bytes >= content.size_bytes, "would shrink")
         disks[self.disk] = Disk(pool, content._replace(size_bytes=size_bytes))
 
+    def target(self) -> Target:
+        return Target("disk", self.disk)
+
     def excuse(self, model: Model) -> str:
         vm = model.vms.get(self.name)
         disk = vm.state.disks.get(self.disk) if vm else None
@@ -101,3 +107,6 @@ class RemoveDisk(Operation):
         require(self.disk in vm.state.disks and self.disk != "root", "no such data disk")
         require(not vm.protect, "protected")
         model.displaced.append(Displaced(self.name, {self.disk: vm.state.disks.pop(self.disk)}))
+
+    def target(self) -> Target:
+        return Target("disk", self.disk)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from random import Random
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, NamedTuple, Self
 
 from tests.model.model import Model, Vm
 from tests.model.nodes import Node
@@ -20,6 +20,18 @@ class Refused(Exception):
 def require(condition: object, why: str) -> None:
     if not condition:
         raise Refused(why)
+
+
+class Target(NamedTuple):
+    """A part of a VM."""
+
+    kind: str
+    """disk or snapshot."""
+    name: str
+
+    @property
+    def is_data_disk(self) -> bool:
+        return self.kind == "disk" and self.name != "root"
 
 
 @dataclass
@@ -63,6 +75,8 @@ class Operation(ABC):
     """Whether it waits for the VM's earlier tasks. Else it is only ever asked for alone."""
     REBOOTS: ClassVar[bool] = False
     """Whether an interruption may leave a running VM booted again."""
+    CREATES: ClassVar[bool] = False
+    """Whether it may start a new VM, whose disks a rollback then puts into the trash."""
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
@@ -82,7 +96,7 @@ class Operation(ABC):
         vm = model.vms.get(self.name)
         if vm is None:
             return set()
-        return {(vm.node, pool) for pool in vm.pools() | model.image_pools(vm.node)}
+        return {(vm.node, pool) for pool in model.pools_of(self.name) | model.image_pools(vm.node)}
 
     def excuse(self, model: Model) -> str:
         """Why it may fail although :meth:`apply` accepts it; empty: it has to succeed."""
@@ -92,6 +106,14 @@ class Operation(ABC):
         if self.NEEDS_SPACE and any(model.is_full(node, {pool}) for node, pool in pools):
             return "full"
         return ""
+
+    def target(self) -> Target | None:
+        """The disk or snapshot whose id is looked up when it is submitted."""
+        return None
+
+    def may_replace(self, target: Target) -> bool:
+        """Whether it may give the name of *target* to another disk or snapshot."""
+        return False
 
     def asks_guest_to_shut_down(self) -> bool:
         """That resumes a paused guest, and cannot be taken back."""

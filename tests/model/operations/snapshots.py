@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from tests.model.model import Displaced, Model
 from tests.model.nodes import Node
-from tests.model.operations.operation import Choice, Operation, require
+from tests.model.operations.operation import Choice, Operation, Target, require
 
 NAMES = [f"s{number}" for number in range(6)]
 """Few, so that they are used again."""
@@ -37,6 +37,9 @@ class Snapshot(Operation):
             vm.snapshots[self.snapshot].ram = 0
             vm.saved_marks[self.snapshot] = vm.state.ram
 
+    def may_replace(self, target: Target) -> bool:
+        return target == ("snapshot", self.snapshot)
+
 
 @dataclass
 class _OfSnapshot(Operation):
@@ -46,6 +49,9 @@ class _OfSnapshot(Operation):
     def choose(cls, choice: Choice) -> Self | None:
         names = sorted(choice.vm.snapshots)
         return cls(*choice.subject, choice.random.choice(names)) if names else None
+
+    def target(self) -> Target:
+        return Target("snapshot", self.snapshot)
 
 
 class Restore(_OfSnapshot):
@@ -64,6 +70,9 @@ class Restore(_OfSnapshot):
             vm.boot()
         if kept.ram is not None:
             vm.state.ram = vm.saved_marks[self.snapshot]
+
+    def may_replace(self, target: Target) -> bool:
+        return target.is_data_disk
 
 
 class DeleteSnapshot(_OfSnapshot):

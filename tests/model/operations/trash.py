@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from tests.model.model import Displaced, Model
+from tests.model.mounts import POOLS
 from tests.model.nodes import Node
-from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
+from tests.model.operations.operation import MOST_VMS, Choice, Operation, Target, require
 
 
 @dataclass
@@ -36,9 +37,14 @@ class RestoreTrash(_OfEntry):
             vm.state.disks |= kept.disks
             return
         model.displaced.append(Displaced(self.name, vm.state.disks))
-        was_running, vm.state = vm.running, kept.cold()
+        was_running, variables, vm.state = vm.running, vm.state.variables, kept.cold()
+        # A rollback in a full pool keeps the disks without a copy of the variables.
+        vm.state.variables = kept.variables or variables
         if was_running:
             vm.boot()
+
+    def may_replace(self, target: Target) -> bool:
+        return target.is_data_disk
 
     def excuse(self, model: Model) -> str:
         vm = model.vms.get(self.name)
@@ -63,8 +69,9 @@ class PurgeTrash(_OfEntry):
 
 @dataclass
 class ReviveVm(Operation):
-    """An entry whose VM was deleted comes back as a new VM."""
+    """An entry whose VM is gone comes back as a new VM, whose trash the other entries then are."""
 
+    deleted_vm: str
     entry: str
 
     NEEDS_VM = False
@@ -72,19 +79,31 @@ class ReviveVm(Operation):
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
-        entries = [id for id, vm in choice.model.deleted.items() if "root" in vm.state.disks]
+        entries = [
+            (vm.node, f"vm{choice.number}", name, id)
+            for name, vm in sorted(choice.model.deleted.items())
+            for id, kept in vm.trash.items()
+            if "root" in kept.disks
+        ]
         if not entries or len(choice.model.vms) >= MOST_VMS:
             return None
-        entry = choice.random.choice(entries)
-        return cls(choice.model.deleted[entry].node, f"vm{choice.number}", entry)
+        return cls(*choice.random.choice(entries))
 
     def submit(self, node: Node) -> Any:
         return node.call("POST", f"trash/{self.entry}/restore", {"name": self.name})
 
     def apply(self, model: Model) -> None:
-        model.vms[self.name] = model.deleted.pop(self.entry)
-        self.vm(model)
+        model.vms[self.name] = model.deleted.pop(self.deleted_vm)
+        vm = self.vm(model)
+        last_variables, vm.state = vm.state.variables, vm.trash.pop(self.entry)
+        if vm.state.variables is None:
+            vm.state.variables = last_variables
+            return
+        # Entries without a copy of the variables get one before the original is overwritten.
+        for kept in vm.trash.values():
+            if "root" in kept.disks:
+                kept.variables = kept.variables or last_variables
 
     def pools(self, model: Model) -> set[tuple[str, str]]:
-        pools = model.deleted[self.entry].pools() | model.image_pools(self.node)
-        return {(self.node, pool) for pool in pools}
+        # The VM's remains have a directory in every pool where it had a disk when it was deleted.
+        return {(self.node, pool) for pool in POOLS}

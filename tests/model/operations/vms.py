@@ -24,6 +24,7 @@ class Create(Operation):
 
     NEEDS_VM = False
     QUEUES = False
+    CREATES = True
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
@@ -166,9 +167,8 @@ class Delete(Operation):
         vm = self.vm(model)
         require(not vm.protect, "protected")
         require(self.force or not vm.running, "running")
-        for id, kept in vm.trash.items():
-            model.deleted[id] = Vm(vm.node, vm.pool, kept, vm.restart)
-        del model.vms[self.name]
+        model.discarded += [state.disks for state in (vm.state, *vm.snapshots.values())]
+        model.deleted[self.name] = model.vms.pop(self.name).remains()
 
 
 @dataclass

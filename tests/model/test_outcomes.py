@@ -1,0 +1,67 @@
+"""The model's verdicts on queues that chance makes rarely: it accepts what is right, and no loss."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+import pytest
+
+from novacron.units import MIB
+from tests.model.disk_bytes import Content
+from tests.model.model import Disk, Model, State, Vm, differences
+from tests.model.operations.disks import RemoveDisk, Resize
+from tests.model.operations.snapshots import Restore
+from tests.model.operations.vms import Delete, Migrate
+from tests.model.outcomes import Outcome, possible_states
+
+ROOT = Disk("local", Content(MIB, ((0, 1),)))
+DATA = Disk("small", Content(MIB, ((0, 2),)))
+REMOVED = Outcome(RemoveDisk("a", "vm", "data"), "done")
+
+
+def with_data_disk() -> Model:
+    return Model({"vm": Vm("a", "local", State({"root": ROOT, "data": DATA}))})
+
+
+def deleted_with(*disks: Disk) -> Model:
+    trash = {f"entry{number}": State({"data": disk}) for number, disk in enumerate(disks)}
+    return Model(deleted={"vm": Vm("a", "local", State({}), trash=trash)} if disks else {})
+
+
+def test_a_disk_removed_just_before_the_vm_is_deleted_has_to_be_in_the_trash() -> None:
+    queue = [REMOVED, Outcome(Delete("a", "vm", True), "done")]
+    [expected] = possible_states(with_data_disk(), queue, "")
+    assert not differences(expected, deleted_with(DATA))
+    assert differences(expected, deleted_with())
+    assert differences(expected, deleted_with(DATA._replace(content=ROOT.content)))
+    assert differences(expected, deleted_with(DATA, ROOT))
+
+
+def test_the_trash_of_a_deleted_vm_has_to_keep_its_bytes() -> None:
+    assert not differences(deleted_with(DATA), deleted_with(DATA))
+    assert differences(deleted_with(DATA), deleted_with())
+    assert differences(deleted_with(DATA), deleted_with(DATA._replace(content=Content(MIB))))
+
+
+def test_a_disk_that_has_just_gone_to_the_trash_still_needs_its_pool() -> None:
+    model = with_data_disk()
+    queue = [REMOVED, Outcome(Migrate("a", "vm", "b"), "failed")]
+    with pytest.raises(AssertionError, match="has to succeed"):
+        possible_states(model, queue, "")
+    model.full.add("b")
+    assert possible_states(model, queue, "")
+
+
+def test_a_task_may_miss_its_disk_only_behind_one_that_can_replace_it() -> None:
+    model = with_data_disk()
+    model.vms["vm"].snapshots["s"] = deepcopy(model.vms["vm"].state)
+    restored = Outcome(Restore("a", "vm", "s"), "done")
+
+    def missed(disk: str) -> Outcome:
+        return Outcome(Resize("a", "vm", disk, 2, False), "failed", code="vm.not_found")
+
+    [after] = possible_states(model, [restored, missed("data")], "")
+    assert after.vms["vm"].state.disks["data"] == DATA
+    for queue in ([missed("data")], [restored, missed("root")]):
+        with pytest.raises(AssertionError, match="has to succeed"):
+            possible_states(model, queue, "")
