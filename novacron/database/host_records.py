@@ -51,13 +51,21 @@ COMMIT;
     LOST: ClassVar[str] = "the node knows no machine"
 
     async def load(self, kind: str) -> list[str]:
-        """Every record of *kind*, in the order of their ids."""
+        """Every record of *kind*, in the order of their ids. Bytes that are no UTF-8 become surrogates:
+        they make that record invalid, and not the whole query."""
         rows = await self._call(
             lambda raw: raw.execute(
-                "SELECT body FROM record WHERE kind = ? ORDER BY id", (kind,)
+                "SELECT CAST(body AS BLOB) FROM record WHERE kind = ? ORDER BY id", (kind,)
             ).fetchall()
         )
-        return [row[0] for row in rows]
+        return [row[0].decode(errors="surrogateescape") for row in rows]
+
+    async def ids(self, kind: str) -> set[str]:
+        """The ids of the records of *kind*, whatever their bodies hold."""
+        rows = await self._call(
+            lambda raw: raw.execute("SELECT id FROM record WHERE kind = ?", (kind,)).fetchall()
+        )
+        return {row[0] for row in rows}
 
     async def apply(self, *changes: Change) -> None:
         """Make all *changes*, durably, or none.

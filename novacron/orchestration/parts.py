@@ -264,7 +264,12 @@ class Parts:
         await self.replica_index.open()
         await self.replication_status.open()
         await self.fence.open()
-        unreadable = (*self.inventory.unreadable, *self.tasks.unreadable)
+        unreadable = (
+            *self.inventory.unreadable,
+            *self.tasks.unreadable,
+            *self.trash_store.unreadable,
+            *self.replica_index.unreadable,
+        )
         return [*notices, *(record.notice for record in unreadable)]
 
     async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:

@@ -18,7 +18,7 @@ class UnreadableRecord(Record):
     """A stored record that is damaged, or that a later release wrote."""
 
     subject: str
-    """VM, image or task."""
+    """What it describes, such as VM, image or task."""
     body: str
     why: str
 

@@ -2,13 +2,16 @@
 
 import os
 import signal
+import sqlite3
+from contextlib import closing
 
 import pytest
 import trio
 
 from novacron.database.host_records import Put
 from novacron.orchestration.containment import keep_running
-from novacron.vm.errors import VmConflictError
+from novacron.orchestration.migration.receipts import Receipts
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.hosts import create, state, until
 
 
@@ -75,3 +78,32 @@ async def test_unreadable_records_are_kept_and_reported(host):
             await create(parts, "db")
         for kind, body in damaged.items():
             assert body in await parts.records.load(kind)
+
+
+@pytest.mark.parametrize("body", [b"{", b'{"id": "\xff", "reason": 1, "seconds_left": 1}'])
+async def test_no_kind_of_unreadable_record_ends_the_node_or_lifts_a_restriction(host, body):
+    kinds = (
+        "cordon shared_vm replica replicated trash trash_countdown migration_receipt life host_boot"
+    )
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False)
+    with closing(sqlite3.connect(parts.records.path)) as raw, raw:
+        for kind in kinds.split():
+            id = "node" if kind in ("cordon", "trash_countdown") else vm.id
+            raw.execute(
+                "REPLACE INTO record VALUES (?, ?, NULL, CAST(? AS TEXT))", (kind, id, body)
+            )
+    async with host.running() as parts:
+        assert len(parts.trash_store.unreadable) == len(parts.replica_index.unreadable) == 1
+        with pytest.raises(VmUnavailableError):
+            parts.fence.deadline(vm.id, vm.name)
+        with pytest.raises(VmConflictError):
+            await create(parts, "db", start=False)
+        await parts.admission.uncordon()
+        await create(parts, "db", start=False)
+        receipts = Receipts(parts.records)
+        await receipts.prune()
+        assert await receipts.has(vm.id)
+        assert len(await parts.learner.lives()) == 2
+        with trio.move_on_after(0.1):
+            await parts.trash.run()

@@ -52,8 +52,8 @@ class ClusterFence:
 
     async def open(self) -> None:
         """Raises DatabaseError."""
-        marks = await self._records.load(MARK)
-        self.marked = {_Mark.model_validate_json(body).id for body in marks}
+        # By the keys: a VM whose mark is damaged may still run on another node.
+        self.marked = await self._records.ids(MARK)
 
     def connect(self, engine: Failover) -> None:
         """The node has reached the shared state."""

@@ -10,6 +10,7 @@ import time
 from typing import Final
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.orchestration.stored_records import load_records
 from novacron.vm.spec import Stored
 
 KIND: Final = "migration_receipt"
@@ -26,11 +27,9 @@ class Receipts:
     def __init__(self, records: HostRecords) -> None:
         self._records = records
 
-    async def _load(self) -> list[_Receipt]:
-        return [_Receipt.model_validate_json(body) for body in await self._records.load(KIND)]
-
     async def has(self, move: str) -> bool:
-        return any(receipt.move == move for receipt in await self._load())
+        # By the key: a "no" for a damaged receipt would have the VM run twice.
+        return move in await self._records.ids(KIND)
 
     async def store(self, move: str, *changes: Change) -> None:
         """Store the receipt in one transaction with *changes*."""
@@ -38,6 +37,7 @@ class Receipts:
         await self._records.apply(*changes, Put(KIND, move, None, receipt.model_dump_json()))
 
     async def prune(self) -> None:
-        surplus = sorted(await self._load(), key=lambda receipt: receipt.at)[:-MAX_RECEIPTS]
+        receipts, _ = await load_records(self._records, KIND, _Receipt, "migration")
+        surplus = sorted(receipts, key=lambda receipt: receipt.at)[:-MAX_RECEIPTS]
         if surplus:
             await self._records.apply(*(Remove(KIND, receipt.move) for receipt in surplus))

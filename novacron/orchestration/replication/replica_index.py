@@ -10,6 +10,7 @@ from typing import Final
 from pydantic import Field
 
 from novacron.database.host_records import HostRecords
+from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.spec import Image, Stored, Vm
 
@@ -57,12 +58,13 @@ class ReplicaIndex:
     def __init__(self, records: HostRecords) -> None:
         self._records = records
         self.by_vm: dict[str, Replica] = {}
+        self.unreadable: list[UnreadableRecord] = []
+        """No VM starts from these. The VM's next round replaces the record, with a full copy."""
 
     async def open(self) -> None:
         """Raises DatabaseError."""
-        for body in await self._records.load(KIND):
-            replica = Replica.model_validate_json(body)
-            self.by_vm[replica.id] = replica
+        replicas, self.unreadable = await load_records(self._records, KIND, Replica, "replica")
+        self.by_vm.update((replica.id, replica) for replica in replicas)
 
     def rounds(self) -> list[Round]:
         """The last complete round of each replica."""

@@ -8,6 +8,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.stored_records import load_records
 from novacron.vm.spec import Stored, Vm
 
 KIND: Final = "replicated"
@@ -35,9 +36,9 @@ class ReplicationStatus:
 
     async def open(self) -> None:
         """Raises DatabaseError."""
-        for body in await self._records.load(KIND):
-            record = Replicated.model_validate_json(body)
-            self.by_vm[record.id] = record
+        # The VM's next round replaces one that is unreadable.
+        records, _ = await load_records(self._records, KIND, Replicated, "replication")
+        self.by_vm.update((record.id, record) for record in records)
 
     def get(self, id: str) -> Replicated:
         return self.by_vm.get(id) or Replicated(id=id)

@@ -14,6 +14,7 @@ from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
+from novacron.orchestration.stored_records import load_records
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.ports import check_ports
 from novacron.orchestration.vms.survival import check_survives, obstacle
@@ -123,8 +124,11 @@ class Admission:
         self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
 
     async def open(self) -> None:
-        for body in await self._records.load("cordon"):
-            self._kept_cordon = _Cordon.model_validate_json(body)
+        cordons, unreadable = await load_records(self._records, "cordon", _Cordon, "cordon")
+        if unreadable:
+            # Only a cordoned node has this record.
+            cordons = [_Cordon(reason="the stored reason and end of the cordon cannot be read")]
+        self._kept_cordon = cordons[0] if cordons else None
 
     async def admit(
         self,

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import math
 import re
 import time
 import zlib
 from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -53,6 +55,16 @@ def ending(machine: Vm) -> Put:
     life = life_of(machine)._replace(deleted_at=time.time())
     slot = zlib.crc32(machine.id.encode()) % KEPT_LIVES
     return Put("life", str(slot), None, json.dumps(life._asdict()))
+
+
+def _readable_lives(bodies: Iterable[str]) -> Iterator[Life]:
+    """They are only statistics: a damaged record is left out."""
+    for body in bodies:
+        with contextlib.suppress(ValueError, TypeError):
+            life = Life._read(json.loads(body))
+            numbers = (life.cpus, life.memory_bytes, life.created_at, life.deleted_at or 0.0)
+            if isinstance(life.name, str) and all(map(math.isfinite, numbers)):
+                yield life
 
 
 def classified(lives: Iterable[Life]) -> dict[Life, tuple[int, float]]:
@@ -110,7 +122,7 @@ class Learner:
         present = list(map(life_of, self._inventory.machines.values()))
 
         def rows() -> list[tuple[int, float, bool]]:
-            found = classified([*present, *(Life._read(json.loads(body)) for body in ended)])
+            found = classified([*present, *_readable_lives(ended)])
             return [(*seen, life.deleted_at is not None) for life, seen in found.items()]
 
         return await trio.to_thread.run_sync(rows)

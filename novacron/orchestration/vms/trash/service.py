@@ -13,6 +13,7 @@ from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put
 from novacron.orchestration.containment import contained
 from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
+from novacron.orchestration.stored_records import load_records
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.disks import Disks
@@ -194,8 +195,9 @@ class Trash:
 
     async def run(self) -> None:
         """Purge entries when their time is over."""
-        for body in await self._records.load(COUNTDOWN_RECORD):
-            self._countdown = Countdown.model_validate_json(body)
+        # If it is unreadable, each entry's time starts again: none is purged early.
+        stored, _ = await load_records(self._records, COUNTDOWN_RECORD, Countdown, "countdown")
+        self._countdown = stored[0] if stored else Countdown()
         retention = self._store.retention_seconds
         interval = min(MAX_SWEEP_INTERVAL_SECONDS, max(MIN_SWEEP_INTERVAL_SECONDS, retention / 10))
         last_clock: float | None = None

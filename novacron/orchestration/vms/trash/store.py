@@ -12,6 +12,7 @@ import trio
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.references import find
+from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.trash.entries import (
     Entry,
@@ -47,12 +48,15 @@ class TrashStore:
         self._pools = pools
         self.retention_seconds = retention_seconds
         self._folders: dict[str, Folder] = {}
+        self.unreadable: list[UnreadableRecord] = []
+        """The directories and images that these name are kept."""
         self._moving = trio.Lock()
 
     async def open(self) -> None:
-        for body in await self._records.load(FOLDER_RECORD):
-            folder = Folder.model_validate_json(body)
-            self._folders[folder.id] = folder
+        folders, self.unreadable = await load_records(
+            self._records, FOLDER_RECORD, Folder, "trash entry"
+        )
+        self._folders.update((folder.id, folder) for folder in folders)
 
     # --- Looking ---------------------------------------------------------------------------------
 
@@ -87,7 +91,7 @@ class TrashStore:
             for folder in self._folders.values()
             if folder.vm is not None and image.id in images_of(folder.vm)
             for entry in entries_of_folder(folder)
-        ]
+        ] + [f"the trash entry {one.name}" for one in self.unreadable if image.id in one.body]
 
     def count_in(self, pool: str) -> int:
         """How many entries take space in the pool with this name."""
@@ -211,7 +215,12 @@ class TrashStore:
 
     async def _unrecorded(self, pool: Pool) -> list[trash.Found]:
         recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
-        return [found for found in await trash.find_vms(pool) if found.directory not in recorded]
+        return [
+            found
+            for found in await trash.find_vms(pool)
+            if found.directory not in recorded
+            and not any(found.directory in record.body for record in self.unreadable)
+        ]
 
     async def _adopt(
         self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
