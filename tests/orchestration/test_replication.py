@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import AsyncExitStack
 from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+from novacron.orchestration.failover.hosted import _Description
 from novacron.orchestration.replication import blocks, service
 from novacron.orchestration.requests import (
     AddDisk,
@@ -287,3 +289,17 @@ async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):
             await parts.machines.edit(EditVm(vm="db", replicate_seconds=0))
         with pytest.raises(VmConflictError, match="both a replica and files in the pool team"):
             await parts.machines.add_disk(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
+
+
+async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_spec(hosts):
+    async with hosts[0].running() as a, hosts[1].running():
+        del hosts[1].peers.methods["vm.spec_version"]
+        await create(a, "db", start=False, **HOURLY)
+        assert (await next_round(a))["node"] == "b"
+        await a.machines.edit(EditVm(vm="db", protect=True))
+        described = _Description(machine=a.inventory.machine("db"), holder="b").encode()
+        assert json.loads(described)["holder"] == ""
+        assert _Description.decode(described).holder == "b"
+        await hurry(a)
+        await until(lambda: "upgrade b" in state(a, "db")["replica"]["why"], "the refusal")
+        assert state(a, "db")["replica"]["node"] is None

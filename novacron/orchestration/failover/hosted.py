@@ -52,14 +52,22 @@ class _Description(Stored):
     images: tuple[Image, ...] = ()
     holder: str = ""
     """Id of the node that has its replica. Others may have older ones."""
+    newer_holder: str = ""
+    """Stands for :attr:`holder` while the spec is newer than the first: a release without spec versions
+    starts any VM whose replica it holds, whatever the VM's labels say."""
     pool_ids: dict[str, str] = Field(default_factory=dict)
     """The identity of each shared pool that holds its files. Earlier releases state none."""
 
     def encode(self) -> bytes:
         vm = self.machine
-        if required_version(vm) > FIRST_SPEC_VERSION:
-            vm = vm.model_copy(update={"where": vm.where | {NEWER_SPEC_LABEL: "yes"}})
-        return self.model_copy(update={"machine": vm}).model_dump_json().encode()
+        if required_version(vm) == FIRST_SPEC_VERSION:
+            return self.model_dump_json().encode()
+        vm = vm.model_copy(update={"where": vm.where | {NEWER_SPEC_LABEL: "yes"}})
+        update: dict[str, object] = {"machine": vm}
+        # A replica has no snapshots, so what only they use does not count.
+        if required_version(vm.model_copy(update={"snapshots": ()})) > FIRST_SPEC_VERSION:
+            update |= {"holder": "", "newer_holder": self.holder}
+        return self.model_copy(update=update).model_dump_json().encode()
 
     @classmethod
     def decode(cls, body: bytes) -> _Description:
@@ -73,8 +81,9 @@ class _Description(Stored):
                 remedy="upgrade this node",
             ) from exc
         where = {key: one for key, one in found.machine.where.items() if key != NEWER_SPEC_LABEL}
+        vm = found.machine.model_copy(update={"where": where})
         return found.model_copy(
-            update={"machine": found.machine.model_copy(update={"where": where})}
+            update={"machine": vm, "holder": found.holder or found.newer_holder}
         )
 
 

@@ -220,9 +220,16 @@ class Replication:
             self._events.publish("vm", id, machine.name, replica=self._status.view(machine))
 
     async def _check_holds(self, node: Node, vm: Vm) -> None:
+        """Raises VmUnavailableError: *node* runs too old a release to take *vm* over."""
         # A replica has no snapshots, so what only they use does not count.
         replica = vm.model_copy(update={"snapshots": ()})
-        await check_node_holds(self._peers, node, replica, f"cannot replicate {vm.name}")
+        try:
+            await check_node_holds(self._peers, node, replica, f"cannot replicate {vm.name}")
+        except VmUnavailableError:
+            if self.holder(vm.id) == node.id:
+                # Its replica protects nothing now, so the next round tries another node.
+                await self._status.save(Replicated(id=vm.id, nodes=self._status.get(vm.id).nodes))
+            raise
 
     async def _round(self, machine: Vm, node: Node) -> None:
         record = self._status.get(machine.id)
