@@ -13,7 +13,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
 from novacron.ml.component import Ml
-from novacron.orchestration.containment import keep_running
+from novacron.orchestration.containment import contained, keep_running
 from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.metrics.troubles import TroubleMetrics
@@ -35,7 +35,7 @@ from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.disks import Disks
 from novacron.orchestration.vms.exports import Exports
 from novacron.orchestration.vms.guest_access import GuestAccess
-from novacron.orchestration.vms.images import Images
+from novacron.orchestration.vms.images import FetchTask, Images
 from novacron.orchestration.vms.imports import Imports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
@@ -260,6 +260,9 @@ class Parts:
         await self.inventory.open()
         await self.trash_store.open()
         await self.tasks.open()
+        with contained("remove the credentials from stored image URLs"):
+            if await self.tasks.rewrite(FetchTask.KIND, self.images.without_credentials):
+                await self.records.erase_history()
         await self.admission.open()
         await self.replica_index.open()
         await self.replication_status.open()

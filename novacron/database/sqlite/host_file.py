@@ -78,6 +78,15 @@ class HostFile:
 
         return await self._call(change)
 
+    async def erase_history(self) -> None:
+        """Leave no trace of replaced content in free pages, the log or the backup copy."""
+
+        def erase(raw: sqlite3.Connection) -> None:
+            raw.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+            self._copy(raw)
+
+        await self._call(erase)
+
     # --- In a worker thread ----------------------------------------------------------------------
 
     def _restored(self, raw: sqlite3.Connection) -> None:

@@ -211,6 +211,20 @@ class Tasks:
         for task in sorted(tasks, key=lambda task: task.created_at):
             self._entries[task.id] = Entry(task)
 
+    async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
+        """Replace the stored tasks of *kind* by *change*, before :meth:`run`. Whether any changed.
+
+        Raises DatabaseError: they are changed in memory only.
+        """
+        changes = []
+        for entry in self._entries.values():
+            if entry.task.kind == kind and (task := change(entry.task)) != entry.task:
+                entry.task = task
+                changes.append(self._put(task))
+        if changes:
+            await self._records.apply(*changes)
+        return bool(changes)
+
     async def run(self, nursery: trio.Nursery, before: BeforeTask | None = None) -> None:
         """Roll back what was interrupted, then start the waiting tasks."""
         self._before = before

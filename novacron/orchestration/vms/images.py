@@ -13,7 +13,7 @@ from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Image, Stored, new_id
 from novacron.vm.storage import images
@@ -191,7 +191,7 @@ class Images:
             sha256=images.read_sha256(request.sha256) if request.sha256 else "",
             url=address.shown,
             pool=request.pool,
-            needs_credentials=bool(address.login) or "?" in address.target,
+            needs_credentials=address.has_credentials,
         )
         task = await self._tasks.enqueue(
             arguments, name, caller=caller, attempts=ATTEMPTS, resumes=True
@@ -201,6 +201,19 @@ class Images:
         if arguments.needs_credentials:
             self._secret_urls[task.id] = request.url
         return task
+
+    def without_credentials(self, task: Task) -> Task:
+        """A stored download without the login and query of its URL, which earlier releases stored too."""
+        url = str(task.arguments.get("url", ""))
+        try:
+            address = parse(url)
+        except VmInvalidError:
+            return task.model_copy(update={"arguments": task.arguments | {"url": ""}})
+        if not address.has_credentials:
+            return task
+        self._secret_urls[task.id] = url
+        scrubbed = {"url": address.shown, "needs_credentials": True}
+        return task.model_copy(update={"arguments": task.arguments | scrubbed})
 
     def _check_name(self, name: str) -> None:
         for image in self._inventory.images.values():

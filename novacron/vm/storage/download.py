@@ -48,6 +48,11 @@ class Address(Record):
     login: str
     shown: str
 
+    @property
+    def has_credentials(self) -> bool:
+        """A login, or a query, which may be a signature."""
+        return bool(self.login) or "?" in self.target
+
 
 def parse(url: str) -> Address:
     """Raises VmInvalidError: it is no http or https URL."""

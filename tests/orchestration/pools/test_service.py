@@ -5,7 +5,9 @@ import uuid
 
 import pytest
 
+from novacron.database.host_records import Put
 from novacron.orchestration.requests import ImportImage, OfVm
+from novacron.orchestration.tasks.record import Task
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
@@ -89,3 +91,16 @@ async def test_the_credentials_of_a_url_are_not_stored(host):
     assert b"s3cret" not in stored
     async with host.running() as parts:
         assert (await failure(parts, task))["code"] == "vm.conflict"
+
+
+async def test_credentials_that_an_earlier_release_stored_are_erased(host):
+    urls = ("http://me:s3cret@127.0.0.1:9/a.qcow2", "http://127.0.0.1:9/a?k=s3cret", "me:s3cret@ a")
+    async with host.running() as parts:
+        for url in urls:
+            task = Task(kind="image.fetch", state="failed", arguments={"url": url})
+            await parts.records.apply(Put("task", task.id, None, task.model_dump_json()))
+    async with host.running() as parts:
+        assert len(parts.tasks.list()) == len(urls)
+        stored = b"".join(file.read_bytes() for file in host.root.glob("vm/state.*"))
+        assert b"a.qcow2" in stored
+        assert b"s3cret" not in stored
