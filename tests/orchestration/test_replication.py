@@ -303,3 +303,24 @@ async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_s
         await hurry(a)
         await until(lambda: "upgrade b" in state(a, "db")["replica"]["why"], "the refusal")
         assert state(a, "db")["replica"]["node"] is None
+
+
+async def test_rounds_do_not_list_the_block_nodes_and_leave_no_bitmaps_behind(hosts, monkeypatch):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        guest = a.power.guests[(await create(a, "db", **HOURLY)).id]
+        await do(a, a.machines.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await next_round(a)
+        await do(a, a.machines.snapshot, TakeSnapshot(vm="db", name="one", memory=False))
+        await next_round(a)
+        monkeypatch.setattr(guest, "execute", AsyncMock(wraps=guest.execute))
+        for byte in (1, 2):
+            await write(a, f"write -P {byte} 0 4k")
+            await next_round(a)
+        assert await replica(b) == disks(a)
+        asked = {call.args[0] for call in guest.execute.call_args_list}
+        assert "transaction" in asked
+        assert asked.isdisjoint({"query-named-block-nodes", "query-block"})
+        await hurry(a)
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+        names = {one.get("name") for node in nodes for one in node.get("dirty-bitmaps", ())}
+        assert len(names - {None, "changed"}) <= 2

@@ -12,6 +12,7 @@ import hashlib
 import json
 from collections.abc import AsyncIterator, Collection, Sequence
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -36,6 +37,9 @@ SINCE: Final = "since-"
 """Begins the names of bitmaps."""
 CHANGED: Final = "changed"
 WHAT: Final = "read a disk as it is now"
+
+_bitmaps: WeakKeyDictionary[Guest, set[tuple[str, str]]] = WeakKeyDictionary()
+"""By QEMU, the node and name of each bitmap that it may have."""
 
 
 class View(Record):
@@ -97,11 +101,11 @@ async def of_running(
       freeze: Whether the guest's agent, if it has one, freezes its file systems for that moment.
     """
     disks = written(machine)
-    nodes = await guest.execute("query-named-block-nodes", {"flat": True})
-    tracking = await _forget_moments(guest, nodes, but=earlier)
+    tracking = await _forget_moments(guest, but=earlier)
+    # Before any scratch file is open: looking a node up is slow while QEMU has a new file.
+    nodes = [await driver_for(pools, disk.pool).node_name(guest, disk.file) for disk in disks]
     actions, tracked = [], set()
-    for disk in disks:
-        node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
+    for disk, node in zip(disks, nodes, strict=True):
         if node is None:
             raise VmConflictError(
                 f"cannot {WHAT}",
@@ -111,6 +115,7 @@ async def of_running(
         await _add_scratch(pools, hypervisor, guest, disk, node)
         if node in tracking and disk.id in known:
             tracked.add(disk.id)
+        _bitmaps[guest].add((node, SINCE + moment))
         actions += _actions(disk, node, moment, earlier if disk.id in tracked else "")
     async with guest.frozen() if freeze else contextlib.nullcontext():
         await guest.execute("transaction", {"actions": actions}, within=SLOW)
@@ -157,17 +162,29 @@ def _scratch(disk: Disk) -> str:
     return f"{disk.file}.scratch"
 
 
-async def _forget_moments(guest: Guest, nodes: Sequence[dict[str, Any]], but: str) -> set[str]:
-    """Returns the nodes that know what was written since the moment *but*."""
-    found = set()
-    for node in nodes:
-        for bitmap in node.get("dirty-bitmaps", ()):
-            one = {"node": node["node-name"], "name": bitmap.get("name", "")}
-            if one["name"] == SINCE + but:
-                found.add(one["node"])
-            elif one["name"].startswith(SINCE):
-                await guest.execute("block-dirty-bitmap-remove", one)
-    return found
+async def _forget_moments(guest: Guest, but: str) -> set[str]:
+    """Remove the bitmaps of other moments. Returns the nodes that know what was written since *but*."""
+    if guest not in _bitmaps:
+        # Seconds on a long chain, so only once: an earlier run of the node may have left some.
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True}, within=SLOW)
+        _bitmaps[guest] = {
+            (node["node-name"], bitmap["name"])
+            for node in nodes
+            for bitmap in node.get("dirty-bitmaps", ())
+            if bitmap.get("name", "").startswith(SINCE)
+        }
+    tracking = set()
+    for node, name in sorted(_bitmaps[guest]):
+        bitmap = {"node": node, "name": name}
+        # QEMU refuses both commands if the bitmap is gone, as with a merged overlay.
+        with contextlib.suppress(QmpError):
+            if name == SINCE + but:
+                await guest.execute("block-dirty-bitmap-enable", bitmap)
+                tracking.add(node)
+                continue
+            await guest.execute("block-dirty-bitmap-remove", bitmap)
+        _bitmaps[guest].discard((node, name))
+    return tracking
 
 
 async def _add_scratch(
