@@ -23,6 +23,7 @@ from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.evidence import NodeEvidence
+from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.pools.service import PoolService
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.replication.replica_index import ReplicaIndex
@@ -76,6 +77,7 @@ class Parts:
             trash_entries=self._trash_entries_in,
         )
         self.pool_sharing = PoolSharing(self.pools, peers)
+        self.sharing_proofs = SharingProofs(self.records, self.pools, self.pool_sharing, peers)
         self.trash_store: TrashStore = TrashStore(
             self.records, self.inventory, self.pools, settings.trash_retention
         )
@@ -195,6 +197,7 @@ class Parts:
             self.layers,
             self.trash_store,
             self.pool_sharing,
+            self.sharing_proofs,
             peers,
         )
         self.migration = MigrationSource(

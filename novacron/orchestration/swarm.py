@@ -153,6 +153,7 @@ class Swarm:
             self.host,
             self.neighbours,
             self.replication,
+            parts.sharing_proofs,
             settings,
         )
         self.failover = FailoverService(
@@ -162,6 +163,7 @@ class Swarm:
             hosted,
             self.neighbours,
             self.replication,
+            parts.sharing_proofs,
             state,
             company,
         )

@@ -20,6 +20,7 @@ from novacron.cluster.state.etcd.member import Member
 from novacron.orchestration.failover.engine import DESCRIPTION
 from novacron.orchestration.requests import DeleteVm, EditVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.storage import pool_identity
 from tests.orchestration.hosts import Host, create, disk_path, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.twins import Switchboard
@@ -210,3 +211,40 @@ async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts,
         with pytest.raises(VmUnavailableError, match="another identity"):
             await b.swarm.failover._hosted.adopt(vm.id, described, "a")
         assert not b.inventory.machines
+
+
+@pytest.mark.parametrize("probed", [True, False], ids=["probed", "never met"])
+@pytest.mark.parametrize("storage", ["same", "copy", "copy mounted later"])
+async def test_a_vm_fails_over_onto_its_pool_and_not_onto_a_copy(
+    hosts, tmp_path, monkeypatch, storage, probed
+):
+    original, mount = tmp_path / "original", tmp_path / "mount"
+    original.mkdir()
+    for host, path in zip(hosts, (original, mount), strict=False):
+        host.vm |= {"pools": {"team": str(path)}, "shared_pools": ("team",)}
+    if probed and storage != "copy mounted later":
+        # Stamps that mislead: a clone of the file system, or clients that disagree about times.
+        stamp = str if storage == "same" else lambda path: "1"
+        monkeypatch.setattr(pool_identity, "read_stamp", stamp)
+    async with hosts[0].running() as a:
+        vm = await create(a, "web", pool="team", on_node_loss="restart", start=False)
+        described = a.swarm.failover._hosted.description(vm.id)
+        if storage == "copy":
+            shutil.copytree(original, mount)
+        else:
+            mount.symlink_to(original)
+        if probed:
+            async with hosts[1].running() as b:
+                shared = await b.sharing_proofs.prove(b.pools.get("team"), "a")
+                assert shared == (storage != "copy")
+    del hosts[0].peers.board.nodes["a"]
+    if storage == "copy mounted later":
+        mount.unlink()
+        shutil.copytree(original, mount)
+    async with hosts[1].running() as b:
+        if storage != "same":
+            with pytest.raises(VmUnavailableError, match="pool accept team"):
+                await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+            await b.pool_service.accept("team")
+        await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+        assert vm.id in b.inventory.machines

@@ -375,6 +375,10 @@ class Failover:
 
     # --- Machines of others --------------------------------------------------------------------------
 
+    def other_owners(self) -> set[str]:
+        """Ids of the other nodes that own a fail-over VM."""
+        return {owner.node for owner in self._others.values()}
+
     async def _look_out(self) -> None:
         while True:
             if not self.why_not():

@@ -18,6 +18,7 @@ from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence, mark_record
 from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.scheduler.candidates import fleet, host_of, host_of_neighbour, need_of
 from novacron.orchestration.tasks.queue import Tasks
@@ -57,6 +58,9 @@ class _Description(Stored):
     starts any VM whose replica it holds, whatever the VM's labels say."""
     pool_ids: dict[str, str] = Field(default_factory=dict)
     """The identity of each shared pool that holds its files. Earlier releases state none."""
+    pool_stamps: dict[str, str] = Field(default_factory=dict)
+    """The stamp of each on :attr:`node`, which is the id of the VM's node."""
+    node: str = ""
 
     def encode(self) -> bytes:
         vm = self.machine
@@ -103,6 +107,7 @@ class HostedMachines:
         own: OwnHost,
         neighbours: Neighbours,
         replication: Replication,
+        proofs: SharingProofs,
         settings: OrchestrationSettings,
     ) -> None:
         self._records = records
@@ -118,6 +123,7 @@ class HostedMachines:
         self._own = own
         self._neighbours = neighbours
         self._replication = replication
+        self._proofs = proofs
         self._promoting: set[str] = set()
         self._fill_to = settings.fill_to
         self._noticed: dict[str, str] = {}
@@ -154,7 +160,12 @@ class HostedMachines:
         pools = [] if machine.replicate_seconds else sorted(transfer.owned_pools(machine))
         ids = {name: self._pools.status(self._pools.get(name)).id for name in pools}
         return _Description(
-            machine=machine, images=tuple(images), holder=holder, pool_ids=ids
+            machine=machine,
+            images=tuple(images),
+            holder=holder,
+            pool_ids=ids,
+            pool_stamps={name: self._pools.stamp(self._pools.get(name)) for name in pools},
+            node=self._neighbours.own.id,
         ).encode()
 
     def obstacle(self, machine: Vm) -> str:
@@ -387,6 +398,15 @@ class HostedMachines:
                 why=why,
                 remedy="mount the same storage on all nodes; `novacron pool` shows each identity",
             )
+        for name, stamp in described.pool_stamps.items():
+            if not stamp or name not in names:
+                continue
+            if doubt := await self._proofs.doubt(self._pools.get(name), described.node, stamp):
+                raise VmUnavailableError(
+                    f"{vm.name} cannot run here",
+                    why=f"the pool {name} seems to be a copy of that on the VM's node: {doubt}",
+                    remedy=f"mount the same storage; to use it as it is: novacron pool accept {name}",
+                )
 
 
 def _pools(machine: Vm) -> Sequence[str]:

@@ -10,11 +10,13 @@ import trio
 from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.system import virtualisation
+from novacron.orchestration.containment import keep_running
 from novacron.orchestration.events import Events
 from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.fence import QUORUM_WAIT_SECONDS, ClusterFence
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
 from novacron.orchestration.hosts.neighbours import Neighbours
+from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.tasks.queue import Task
 from novacron.orchestration.vms.inventory import Inventory
@@ -43,6 +45,7 @@ class FailoverService:
         hosted: HostedMachines,
         neighbours: Neighbours,
         replication: Replication,
+        proofs: SharingProofs,
         state: State | None,
         company: Callable[[], Awaitable[None]],
     ) -> None:
@@ -54,6 +57,7 @@ class FailoverService:
         self._company = company
         self._hosted = hosted
         self._replication = replication
+        self._proofs = proofs
         self._hypervisor = "none"
 
     async def open(self) -> None:
@@ -80,6 +84,9 @@ class FailoverService:
         self._fence.connect(engine)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)
+            nursery.start_soon(
+                keep_running, "probe shared pools", lambda: self._proofs.run(engine.other_owners)
+            )
             position: int | None = None
             while True:
                 found = await self._events.read(position, 60.0, "vm")

@@ -10,6 +10,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
+from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.inventory import Inventory
@@ -32,6 +33,7 @@ class PoolService:
         layers: Layers,
         trash: TrashStore,
         sharing: PoolSharing,
+        proofs: SharingProofs,
         peers: Peers,
     ) -> None:
         self._pools = pools
@@ -40,6 +42,7 @@ class PoolService:
         self._layers = layers
         self._trash = trash
         self._sharing = sharing
+        self._proofs = proofs
         self._peers = peers
 
     async def views(self) -> list[JsonObject]:
@@ -49,6 +52,7 @@ class PoolService:
         """Take the pool's directory as it is now. Raises VmNotFoundError, PoolUnavailableError."""
         pool = self._pools.get(name)
         await self._pools.accept(pool)
+        await self._proofs.accept(pool)
         return await self._view(pool)
 
     async def check(self, name: str | None = None, *, repair: bool = False) -> JsonObject:

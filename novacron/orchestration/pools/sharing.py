@@ -27,6 +27,7 @@ class IdentityRequest(PeerMessage):
 class IdentityResponse(PeerMessage):
     id: str = ""
     """Empty unless the node shares this pool and knows its identity."""
+    stamp: str = ""
 
 
 class ProbeRequest(PeerMessage):
@@ -70,7 +71,9 @@ class PoolSharing:
     async def _serve_identity(self, node: str, request: IdentityRequest) -> IdentityResponse:
         for pool in self._pools.all():
             if pool.name == request.pool and pool.shared:
-                return IdentityResponse(id=self._pools.status(pool).id)
+                return IdentityResponse(
+                    id=self._pools.status(pool).id, stamp=self._pools.stamp(pool)
+                )
         return IdentityResponse()
 
     async def _serve_probe(self, node: str, request: ProbeRequest) -> ProbeResponse:

@@ -50,6 +50,17 @@ def read_identity(directory: Path) -> str:
         raise NotThePoolError(f"{path} is damaged") from None
 
 
+def read_stamp(directory: Path) -> str:
+    """When the identity file's inode last changed, which no program that copies files can preserve. Empty if
+    there is no such file."""
+    try:
+        # Opening makes an NFS client ask its server.
+        with open(directory / IDENTITY_FILE, "rb") as file:
+            return str(os.fstat(file.fileno()).st_ctime_ns)
+    except FileNotFoundError:
+        return ""
+
+
 def create_identity(directory: Path) -> str:
     """Give *directory* an identity unless it has one, and return the one it has then.
 

@@ -149,6 +149,7 @@ class Pools:
                 why = "vm.shared_pools names it, but vm.pools does not"
                 self._misconfigured.append(_unusable(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
+        self._stamps: dict[str, str] = {}
         self._status_changed = trio.Event()
         self._limiters = {name: trio.CapacityLimiter(2) for name in self._pools}
         self._locks = {name: trio.Lock() for name in self._pools}
@@ -197,6 +198,10 @@ class Pools:
 
     def status(self, pool: Pool) -> PoolStatus:
         return self._status[pool.name]
+
+    def stamp(self, pool: Pool) -> str:
+        """What tells a shared pool from a copy of its files; see :func:`pool_identity.read_stamp`."""
+        return self._stamps.get(pool.name, "")
 
     def absent(self, names: Iterable[str]) -> PoolUnavailableError | None:
         """Why one of these pools was absent at the last poll, or is not configured; None if all are there."""
@@ -382,6 +387,10 @@ class Pools:
                 recorded = self._evidence.recorded(pool.name) if self._evidence else {}
                 status = await self.in_thread(
                     pool, partial(self._adopt, recorded, on_peers, initialize)
+                )
+            if status.state == "available" and pool.shared:
+                self._stamps[pool.name] = await self.in_thread(
+                    pool, lambda pool: pool_identity.read_stamp(pool.path)
                 )
             if status.state == "available" and pool.name in self._with_leftovers:
                 await self.in_thread(pool, _remove_leftovers)

@@ -1,0 +1,110 @@
+"""Whether a shared pool is the storage that a lost node had, and not a copy of it.
+
+A lost node answers no probe. So nodes probe each other while they are up, and store the result. It holds for
+as long as the pool's stamp on both nodes is the same as it was then. Without such a result the two stamps must
+be equal, which tells a copy of the files from the original, but not a clone of the whole file system.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Collection
+from typing import Final
+
+import trio
+
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.errors import NovaCronError
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.pools.sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
+from novacron.orchestration.stored_records import load_records
+from novacron.vm.spec import Stored
+from novacron.vm.storage.pools import Pool, Pools
+
+KIND: Final = "pool_proof"
+OPERATOR: Final = ""
+"""Stands for the node in the proof that `pool accept` stores, which holds for all nodes."""
+POLL_INTERVAL_SECONDS: Final = 2.0
+RENEW_SECONDS: Final = 300.0
+RETRY_SECONDS: Final = 15.0
+
+
+class _Proof(Stored):
+    pool: str
+    node: str
+    shared: bool
+    own_stamp: str
+    node_stamp: str = ""
+
+
+class SharingProofs:
+    def __init__(
+        self, records: HostRecords, pools: Pools, sharing: PoolSharing, peers: Peers
+    ) -> None:
+        self._records = records
+        self._pools = pools
+        self._sharing = sharing
+        self._peers = peers
+
+    async def doubt(self, pool: Pool, node: str, node_stamp: str) -> str:
+        """Why *pool* may be a copy of what the node with this id had; empty if it is the same storage."""
+        own_stamp = self._pools.stamp(pool)
+        proofs = {one.node: one for one in await self._load(pool) if one.own_stamp == own_stamp}
+        if OPERATOR in proofs:
+            return ""
+        if (proof := proofs.get(node)) is not None and proof.node_stamp == node_stamp:
+            return "" if proof.shared else "a probe file of this node did not appear there"
+        return "" if own_stamp == node_stamp else "its identity file was written at another time"
+
+    async def accept(self, pool: Pool) -> None:
+        """Take the operator's word for it, until a probe shows otherwise."""
+        if pool.shared:
+            stamp = self._pools.stamp(pool)
+            await self._save(_Proof(pool=pool.name, node=OPERATOR, shared=True, own_stamp=stamp))
+
+    async def run(self, nodes: Callable[[], Collection[str]]) -> None:
+        """Keep the proofs for *nodes* up to date: the ids of those whose VMs this node may take over."""
+        due: dict[tuple[str, str], float] = {}
+
+        async def renew(pool: Pool, node: str) -> None:
+            delay_seconds = RETRY_SECONDS
+            # A node that is down, or of an older release, leaves the last proof as it is.
+            with contextlib.suppress(NovaCronError):
+                if await self.prove(pool, node):
+                    delay_seconds = RENEW_SECONDS
+            due[pool.name, node] = trio.current_time() + delay_seconds
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                for node in self._peers.sees().keys() & nodes():
+                    for pool in self._pools.all():
+                        wanted = pool.shared and self._pools.status(pool).state == "available"
+                        if wanted and trio.current_time() >= due.get((pool.name, node), 0.0):
+                            due[pool.name, node] = float("inf")
+                            nursery.start_soon(renew, pool, node)
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+
+    async def prove(self, pool: Pool, node: str) -> bool:
+        """Probe whether the node with this id shares *pool*, and store the result.
+
+        Raises NovaCronError: it cannot be told now.
+        """
+        theirs = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool.name))
+        if not theirs.stamp:
+            return False
+        shared = pool.name in await self._sharing.probe(node, pool.name)
+        own_stamp = self._pools.stamp(pool)
+        proof = _Proof(
+            pool=pool.name, node=node, shared=shared, own_stamp=own_stamp, node_stamp=theirs.stamp
+        )
+        await self._save(proof)
+        return shared
+
+    async def _load(self, pool: Pool) -> list[_Proof]:
+        proofs, _ = await load_records(self._records, KIND, _Proof, "pool")
+        return [proof for proof in proofs if proof.pool == pool.name]
+
+    async def _save(self, proof: _Proof) -> None:
+        put = Put(KIND, f"{proof.pool}/{proof.node}", None, proof.model_dump_json())
+        overruled = [] if proof.shared else [Remove(KIND, f"{proof.pool}/{OPERATOR}")]
+        await self._records.apply(put, *overruled)
