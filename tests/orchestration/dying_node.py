@@ -1,6 +1,6 @@
 """Starts the task KIND with ARGUMENTS on the host ROOT, and dies as by kill -9 when it has given QEMU the
 command MOMENT, or is about to for one that begins with a minus; at the change MOMENT to its records for
-a number."""
+a number; after a move into or out of the trash for "move"."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import trio
 from novacron.database.host_records import HostRecords
 from novacron.orchestration.tasks.record import TaskArguments
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage import trash
 from tests.orchestration.hosts import Host, until
 
 
@@ -41,19 +42,27 @@ def _arm(moment: str) -> None:
         if moment == str(changes):
             _die()
 
+    async def dying_move(*arguments):
+        await move(*arguments)
+        _die()
+
+    if moment == "move":
+        move, trash.move = trash.move, dying_move
     Guest.execute, HostRecords.apply = dying_execute, dying_apply  # type: ignore[method-assign]
 
 
 async def _main(root: str, kind: str, arguments: str, moment: str) -> None:
     async with Host(Path(root)).running() as parts:
         given = json.loads(arguments)
-        await until(lambda: given["id"] in parts.power.guests)
-        await parts.power.guests[given["id"]].reached(60)
+        held = given.get("id") or given["holder"]
+        if "id" in given:
+            await until(lambda: held in parts.power.guests)
+            await parts.power.guests[held].reached(60)
         _arm(moment)
         stored = type(
             "Stored", (TaskArguments,), {"KIND": kind, "model_config": {"extra": "allow"}}
         )
-        task = await parts.tasks.enqueue(stored(**given), "web", holds=[given["id"]], resumes=True)
+        task = await parts.tasks.enqueue(stored(**given), "web", holds=[held], resumes=True)
         print(await parts.tasks.ended(task.id))
 
 

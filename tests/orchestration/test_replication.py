@@ -301,7 +301,7 @@ async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_s
         assert json.loads(described)["holder"] == ""
         assert _Description.decode(described).holder == "b"
         await hurry(a)
-        await until(lambda: "upgrade b" in state(a, "db")["replica"]["why"], "the refusal")
+        await until(lambda: "spec version" in state(a, "db")["replica"]["why"], "the refusal")
         assert state(a, "db")["replica"]["node"] is None
 
 

@@ -3,7 +3,14 @@
 import pytest
 import trio
 
-from novacron.orchestration.requests import CloneVm, DeleteSnapshot, MigrateVm, TakeSnapshot
+from novacron.orchestration.requests import (
+    CloneVm,
+    DeleteSnapshot,
+    EditVm,
+    MigrateVm,
+    StopVm,
+    TakeSnapshot,
+)
 from novacron.orchestration.vms import layers
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.hosts import (
@@ -15,6 +22,9 @@ from tests.orchestration.hosts import (
     take,
     until,
 )
+from tests.orchestration.replicas import next_round
+from tests.orchestration.replicas import write as write_as_guest
+from tests.orchestration.test_replication import disks, replica
 from tests.sampling import soak_only
 from tests.vm.disk_files import content, write
 
@@ -71,3 +81,23 @@ async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
         await restore(b, f"day-{count - 10}")
         assert first_bytes(b, "web", count) == written[:-9] + [0] * 9
         done("restore")
+
+
+@soak_only
+@pytest.mark.timeout(1200)
+async def test_a_vm_with_the_most_snapshots_is_replicated(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "db", disk_bytes=4 * MIB)
+        for number in range(layers.MAX_SNAPSHOTS):
+            snapshot = TakeSnapshot(vm="db", name=f"day-{number}", memory=False)
+            await ended(a, await a.machines.snapshot(snapshot, "test"))
+        await a.machines.edit(EditVm(vm="db", replicate_seconds=3600))
+        for byte in range(1, 5):
+            if byte < 4:
+                await write_as_guest(a, f"write -P {byte} 0 4k")
+            else:
+                await ended(a, await a.machines.stop(StopVm(vm="db", force=True), "test"))
+            began = trio.current_time()
+            await next_round(a)
+            print(f"{trio.current_time() - began:6.1f} s  round {byte}")
+            assert await replica(b) == disks(a)

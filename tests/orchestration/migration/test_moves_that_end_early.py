@@ -5,10 +5,11 @@ import contextlib
 import pytest
 import trio
 
-from novacron.orchestration.requests import DrainNode, MigrateVm
-from novacron.vm.errors import VmConflictError
+from novacron.orchestration.migration import source
+from novacron.orchestration.requests import DrainNode, MigrateVm, StopVm
+from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
-from tests.orchestration.hosts import create, ended, until
+from tests.orchestration.hosts import create, ended, state, until
 from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
 
 
@@ -106,3 +107,25 @@ async def test_a_drain_that_is_cancelled_leaves_the_rest_where_they_run(hosts):
         assert "web" in {machine.name for machine in a.inventory.machines.values()}
         await ended(a, await a.drains.undrain("test"))
         assert len(a.power.guests) == 2
+
+
+@pytest.mark.parametrize("stopping", [True, False], ids=["by a task", "by itself"])
+async def test_a_migration_is_queued_behind_a_task_that_ends_qemu(hosts, monkeypatch, stopping):
+    cpu_of = source.cpu_of
+
+    async def ends_meanwhile(guest, model):
+        await guest.end()
+        return await cpu_of(guest, model)
+
+    monkeypatch.setattr(source, "cpu_of", ends_meanwhile)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", restart="no")
+        if not stopping:
+            with pytest.raises(VmUnresponsiveError):
+                await move(a, "b")
+            return
+        # It has no operating system, so the task waits for a shutdown that never comes.
+        stop = await a.machines.stop(StopVm(vm="web"), "test")
+        await until(lambda: a.tasks.view(stop.id)["state"] == "running", "the stop's start")
+        await move(a, "b")
+        assert (state(b, "web")["state"], list(a.inventory.machines)) == ("stopped", [])

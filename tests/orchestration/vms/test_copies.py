@@ -31,6 +31,7 @@ from tests.orchestration.hosts import (
     until,
 )
 from tests.orchestration.vms.test_archives import idle, parts_of
+from tests.orchestration.vms.test_snapshots import die
 
 ISO = (bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0")
 
@@ -166,9 +167,9 @@ async def test_a_guest_that_a_killed_node_left_frozen_is_thawed(host):
         task = await parts.machines.clone(CloneVm(vm="web", name="copy"), "test")
         assert (await ended(parts, task))["frozen"]
         assert await guest.agent.call("guest-fsfreeze-status") == "thawed"
-        # What a node leaves that is killed in the middle of that.
-        (guest.directory / freeze.MARKER).touch()
-        assert await guest.agent.call("guest-fsfreeze-freeze", 60) > 0
+    die(host, "vm.snapshot", "transaction", id=vm.id, snapshot="s1", name="first", memory=False)
+    assert (guest.directory / freeze.MARKER).exists()
     async with host.running() as parts:
+        await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
         await until(lambda: not (guest.directory / freeze.MARKER).exists(), "the thaw")
         await shell(parts, "echo written >/mnt/file; sync")

@@ -120,8 +120,13 @@ class Revival:
         with trio.CancelScope(shield=True):
             for file in folder.files:
                 await trash.move(pool, f"{folder.directories[pool.name]}/{file}", file)
-            await self._store.purge(folder, folder.id)
-            await context.commit(result={"pool": pool.name, "files": list(folder.files)})
+            await trash.remove(pool, folder.directories[pool.name])
+            # In one change: a task that is resumed without its entry would fail, though it has succeeded.
+            await context.commit(
+                Remove(FOLDER_RECORD, folder.id),
+                result={"pool": pool.name, "files": list(folder.files)},
+            )
+            self._store.forget(folder.id)
 
 
 def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:

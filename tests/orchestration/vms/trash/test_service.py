@@ -19,8 +19,11 @@ from novacron.orchestration.requests import (
     StopVm,
 )
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
+from novacron.vm.spec import new_id
 from tests.orchestration.hosts import MIB, bring, create, ended, failure, restore, take, until
 from tests.orchestration.replicas import content
+from tests.orchestration.vms.test_snapshots import die
+from tests.sampling import share
 
 
 def path_of(parts, disk, vm):
@@ -278,3 +281,45 @@ async def test_queued_tasks_are_checked_when_they_run(host):
         codes = [((await parts.tasks.ended(task.id)).error or {}).get("code") for task, _ in queued]
         assert codes == [code for _, code in queued]
         assert (await ended(parts, grown))["size_bytes"] == 11 * MIB
+
+
+KILLS = [
+    *(("vm", moment) for moment in ("move", "3", "4", "5")),
+    *(("state", moment) for moment in ("4", "3", "5", "6")),
+    *(("disk", moment) for moment in ("3", "4")),
+    *(("files", moment) for moment in ("move", "3")),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "moment"), share(KILLS, 11))
+async def test_a_restore_ends_well_after_its_node_was_killed(host, kind, moment):
+    async with host.running() as parts:
+        if kind in ("vm", "state"):
+            await with_one_entry(parts)
+        else:
+            await create(parts, "web", start=False)
+        stray = f"machines/{parts.inventory.machine('web').id}/stray"
+        if kind == "vm":
+            await ended(parts, await parts.machines.delete(DeleteVm(vm="web"), "test"))
+        elif kind == "disk":
+            await add_disk(parts)
+            write(parts, 2, "data")
+            removal = RemoveDisk(vm="web", disk="data")
+            await ended(parts, await parts.machines.remove_disk(removal, "test"))
+        elif kind == "files":
+            parts.pools.get("local").place(stray).write_bytes(b"data")
+            await parts.trash_store.keep_orphans("local", [stray])
+        await idle(parts)
+        [entry] = parts.trash_store.entries()
+    name = "web" if kind == "vm" else None
+    arguments = {"entry": entry.id, "holder": entry.holder_id, "new_id": new_id(), "name": name}
+    die(host, "trash.restore", moment, **arguments)
+    async with host.running() as parts:
+        assert await entries(parts) == []
+        assert {task["state"] for task in parts.tasks.list()} == {"done"}
+        if kind == "files":
+            assert parts.pools.get("local").place(stray).read_bytes() == b"data"
+        else:
+            assert read(parts, "data" if kind == "disk" else "root") == 2
+            assert (await parts.pool_service.check())["findings"] == []
