@@ -46,8 +46,10 @@ def read_identity(directory: Path) -> str:
     except FileNotFoundError:
         os.stat(directory)
         return ""
+    except json.JSONDecodeError as exc:
+        raise NotThePoolError(f"{path} is damaged: line {exc.lineno} is no JSON") from None
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise NotThePoolError(f"{path} is damaged") from None
+        raise NotThePoolError(f'{path} is damaged: it has no "id" with a UUID') from None
 
 
 def read_stamp(directory: Path) -> str:

@@ -9,7 +9,7 @@ import pytest
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import mounts, probes
 from novacron.vm.storage.images import inspect
-from novacron.vm.storage.pool_identity import create_identity
+from novacron.vm.storage.pool_identity import NotThePoolError, create_identity, read_identity
 from novacron.vm.storage.pools import Pools, PoolUnavailableError
 from tests.vm.disk_files import qcow2_disk, ready_pools, settings
 
@@ -91,3 +91,10 @@ async def test_a_qcow2_that_ends_inside_its_last_cluster_is_refused(tmp_path, op
     image.write_bytes(image.read_bytes().rstrip(b"\0")[:-2000])
     with pytest.raises(VmInvalidError):
         await inspect(image)
+
+
+@pytest.mark.parametrize(("text", "cause"), [('{\n"id": 1,}', "line 2"), ('{"id": "x"}', "UUID")])
+def test_a_damaged_identity_file_names_the_cause(tmp_path, text, cause):
+    (tmp_path / "pool.json").write_text(text)
+    with pytest.raises(NotThePoolError, match=cause):
+        read_identity(tmp_path)
