@@ -23,7 +23,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Packages are installed before what is built with them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -51,14 +51,18 @@ packages: ## The same, with those that the tests use.
 # With bytecode: else each worker compiles all tests, and each process of a test what it imports of them.
 define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
-@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) --dist worksteal $(1) $(ARGS)
+@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(ARGS)
 endef
 
 test: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests, or all that ARGS names: make test ARGS="tests/boot -k rollback".
-	$(call pytest,--quick)
+	$(call pytest,--dist worksteal --quick)
 
 test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the slow trials that make test leaves out.
-	$(call pytest,-m slow)
+	$(call pytest,--dist worksteal -m slow)
+
+# A file stays with one worker, so that what its tests share is set up once.
+test-all: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests and the slow trials, in less time than one after the other.
+	$(call pytest,--dist loadfile --no-loadscope-reorder --slow-first)
 
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare
@@ -85,6 +89,7 @@ test-matrix: packages develop ## The same on Debian 13, with a Debian guest, an 
 	$(pytest_on_hosts)
 
 soak: packages develop ## Kill the node, restart it, and kill machines by the hundred. ARGS="--restarts 100 --starts 300".
+	@$(MAKE) native-test fuzz ARGS=
 	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
 	@exec $(BIN)/python -m tests.guest.soak $(ARGS)
 
@@ -167,7 +172,7 @@ $(VENV)/.stamp-develop: requirements-dev.lock $(VENV)/.stamp-runtime
 	@touch $@
 
 # npm may have come since the package was built without the page's libraries.
-ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(if $(filter test test-slow,$(MAKECMDGOALS)),yes)),yes)
+ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(if $(filter test test-slow test-all,$(MAKECMDGOALS)),yes)),yes)
 .PHONY: $(VENV)/.stamp-package
 endif
 # editable_mode=compat: a plain path entry. The default import hook costs every start milliseconds.

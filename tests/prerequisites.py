@@ -6,10 +6,12 @@ the gate never passes on tests that did not run.
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import shutil
 import subprocess
+import zlib
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -101,6 +103,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--quick", action="store_true", help="leave out slow tests, unless a path, -k or -m chooses"
     )
+    parser.addoption(
+        "--slow-first", action="store_true", help="begin with the files that have slow tests"
+    )
 
 
 def pytest_configure() -> None:
@@ -117,6 +122,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         slow = [item for item in items if item.get_closest_marker("slow")]
         items[:] = [item for item in items if not item.get_closest_marker("slow")]
         config.hook.pytest_deselected(items=slow)
+    if option.slow_first:
+        _put_slow_files_first(items)
+
+
+def _put_slow_files_first(items: list[pytest.Item]) -> None:
+    """The quick files then keep every worker busy until the last trial ends.
+
+    The slow ones are mixed, the same way in each run: in the order of their folders, all workers
+    would boot guests at one time and wait for time-outs at another.
+    """
+    places = {
+        item.path: zlib.crc32(item.nodeid.partition("::")[0].encode())
+        for item in items
+        if item.get_closest_marker("slow")
+    }
+    items.sort(key=lambda item: places.get(item.path, math.inf))
 
 
 @pytest.hookimpl(tryfirst=True)

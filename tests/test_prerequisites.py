@@ -44,7 +44,7 @@ def outcomes(folder: Path, repository: Path, *arguments: str, **environment: str
         capture_output=True,
         text=True,
     )
-    return dict(re.findall(r"^test_sample.py::test_(\w+) ([A-Z]+)", done.stdout, re.MULTILINE))
+    return dict(re.findall(r"^test_\w+.py::test_(\w+) ([A-Z]+)", done.stdout, re.MULTILINE))
 
 
 def test_only_what_lacks_root_or_a_program_is_skipped(tmp_path: Path, repository: Path) -> None:
@@ -66,3 +66,11 @@ def test_a_slow_test_runs_where_it_is_named(
     tmp_path: Path, repository: Path, choice: list[str]
 ) -> None:
     assert outcomes(tmp_path, repository, "--quick", *choice)["slow"] == "PASSED"
+
+
+def test_files_with_slow_tests_can_come_first_and_stay_whole(
+    tmp_path: Path, repository: Path
+) -> None:
+    (tmp_path / "test_early.py").write_text("def test_early(): pass")
+    order = [*outcomes(tmp_path, repository, "--slow-first")]
+    assert order == ["quick", "slow", "root", "program", "wrong", "early"]

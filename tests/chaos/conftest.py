@@ -8,7 +8,7 @@ from bench.backends import Backends
 from tests.chaos.nodes import ATTENTIVE
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def backends(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Backends]:
     """Both servers behind their proxies, healthy; a test mends what it breaks."""
     directory = tmp_path_factory.mktemp("backends")

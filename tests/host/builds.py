@@ -228,3 +228,19 @@ def cloud_kernel(suite: str) -> Path:
             run("dpkg-deb", "--extract", *checkout.glob("linux-image-*.deb"), directory)
 
     return cached(f"kernel-{suite}", suite, build)
+
+
+def build_ahead(names: list[str]) -> None:
+    """Fill the cache while other work leaves a processor idle. Only the wheel needs `.venv`."""
+    suite = this_suite()
+    builds = {
+        "root": lambda: debian_root(suite),
+        "package": lambda: package(suite),
+        "wheel": lambda: (wheel(), locked_wheels(suite, CHECKOUT)),
+    }
+    for name in names:
+        builds[name]()
+
+
+if __name__ == "__main__":
+    build_ahead(sys.argv[1:])
