@@ -30,9 +30,12 @@ READY = "NovaCron guest ready"
 
 APPEND = (
     "console=ttyS0 quiet cryptomgr.notests mitigations=off nokaslr noreplace-smp rodata=off "
-    "initcall_blacklist=cubictcp_register,dev_map_init"
+    "initcall_blacklist=cubictcp_register,dev_map_init,bpf_rstat_kfunc_init,"
+    "bpf_key_sig_kfuncs_init,trace_eval_init,tracer_init_tracefs,init_blk_tracer,"
+    "init_kprobe_trace,crypto_kdf108_init,blake2s_mod_init,init_encrypted,slab_sysfs_init"
 )
-"""The kernel's command line in tests: it leaves out self-tests and hardening, which are slow to emulate."""
+"""The kernel's command line in tests. It leaves out self-tests, hardening, tracing and the parsing of
+BPF's types, which are slow to emulate."""
 
 KERNEL = "linux-image-cloud-amd64"
 """The package that depends on the newest kernel for virtual machines."""
