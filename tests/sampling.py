@@ -25,6 +25,11 @@ def share(cases: Sequence[T], one_in: int, first: int = 0) -> Sequence[T]:
     return cases if EVERY else cases[first % one_in :: one_in]
 
 
+def stride(one_in: int) -> int:
+    """The step of a loop over cases whose number is known only at its end."""
+    return 1 if EVERY else one_in
+
+
 def examples(most: int) -> int:
     """How many examples a property is tried with: a tenth of *most*, but no less than a hundred."""
     return most if EVERY else max(most // 10, 100)

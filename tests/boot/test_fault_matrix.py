@@ -23,6 +23,7 @@ from novacron.errors import BootError, ConflictError, TransientError
 from novacron.retry import RetryPolicy
 from tests.boot.fakes import Fake, Stage, define
 from tests.leaks import leak_check
+from tests.sampling import share
 
 pytestmark = pytest.mark.slow
 
@@ -268,8 +269,15 @@ def check_order(cell: Cell, fakes: dict[str, Fake]) -> None:
 def test_every_cell_of_the_matrix_ends_as_documented(
     criticality: Criticality, phase: Phase
 ) -> None:
+    # Each case begins elsewhere: every cell meets each criticality, and then in another phase.
+    first = PHASES.index(phase) + [*Criticality].index(criticality)
+    cells = share([*itertools.product(POINTS, FAULTS)], len(PHASES), first)
+    if phase is Phase.POST_INIT:
+        cells = [
+            *dict.fromkeys([*cells, ("before", "dies")])
+        ]  # Its outcome is of this phase alone.
     with leak_check():
-        for point, fault in itertools.product(POINTS, FAULTS):
+        for point, fault in cells:
             check_cell(Cell(criticality, phase, point, fault))
 
 

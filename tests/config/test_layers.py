@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from novacron.config import load
 from novacron.config.errors import ConfigInvalidError, Problem
 from novacron.config.keys import Key, Shape, all_keys
+from tests.sampling import examples
 
 TEXT = st.text(
     st.characters(min_codepoint=33, max_codepoint=0x2FF, exclude_characters=",[]{}=\x7f$~\"'"),
@@ -96,7 +97,7 @@ def loaded_value(key: Key, **layers: Any) -> Any:
 
 @pytest.mark.slow
 @given(assignments())
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=150)
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(150))
 def test_a_value_is_the_same_through_every_layer(
     tmp_path: Path, assignment: tuple[Key, Any]
 ) -> None:
@@ -120,7 +121,7 @@ def test_a_value_is_the_same_through_every_layer(
 
 
 @given(st.text(max_size=200) | st.binary(max_size=200))
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=200)
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(200))
 def test_garbage_in_a_file_raises_nothing_but_config_errors(
     tmp_path: Path, garbage: str | bytes
 ) -> None:
@@ -141,7 +142,7 @@ JSON_VALUES = st.recursive(
 
 @pytest.mark.slow
 @given(st.sampled_from(sorted(all_keys())), JSON_VALUES)
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=300)
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(300))
 def test_any_value_at_any_key_is_taken_or_refused_in_words(
     tmp_path: Path, path: tuple[str, ...], value: Any
 ) -> None:
@@ -159,7 +160,7 @@ def test_any_value_at_any_key_is_taken_or_refused_in_words(
     st.sampled_from(sorted(all_keys())),
     st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), max_size=30),
 )
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_any_text_in_any_variable_is_taken_or_refused_in_words(
     path: tuple[str, ...], text: str
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import shlex
 import subprocess
@@ -14,6 +15,7 @@ import pytest
 
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import DEADLINE, REPOSITORY, wait_until
+from tests.sampling import stride
 
 
 @pytest.fixture
@@ -158,8 +160,9 @@ def test_a_join_that_is_killed_at_any_write_is_finished_by_the_same_command(
     machines: list[Machine], tmp_path: Path
 ) -> None:
     one = machines[0]
-    step = 0
-    while True:
+    steps = []
+    for step in itertools.count(0, stride(3)):
+        steps.append(step)
         machine = Machine(tmp_path, f"killed-{step}")
         # One that has an authority of its own, so that there is something to set aside.
         machine.run("pki", "init")
@@ -182,8 +185,7 @@ def test_a_join_that_is_killed_at_any_write_is_finished_by_the_same_command(
         assert not (machine.data / "pki" / "joining.json").exists()
         if killed.returncode == 0:
             break
-        step += 1
     assert step >= 8
     # Each machine has one certificate: what was cut short was not issued twice.
     issued = json.loads((one.data / "pki" / "issued.json").read_bytes())["issued"]
-    assert len({entry["node_id"] for entry in issued}) == len(issued) == step + 1
+    assert len({entry["node_id"] for entry in issued}) == len(issued) == len(steps)

@@ -83,8 +83,10 @@ async def test_a_name_that_two_nodes_have_is_nobody_s(make_node: MakeNode) -> No
 
 @pytest.mark.slow
 async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
-    make_node: MakeNode,
+    make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The conflict may be passed on only with the periodic exchange.
+    monkeypatch.setattr("novacron.network.members.TELL_EVERY", 2.0)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)

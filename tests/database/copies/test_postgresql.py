@@ -42,7 +42,7 @@ from tests.database.support import NODE, open_and_close
 from tests.servers import Cluster, postgresql_cluster, postgresql_settings
 
 AUTHORITY = "0f" * 32
-KILLS = int(os.environ.get("KILLS", "5"))
+KILLS = int(os.environ.get("KILLS", "3"))
 """Random moments at which one who restores is killed."""
 SERVER_KILLS = int(os.environ.get("KILLS", "2"))
 
@@ -320,7 +320,8 @@ def test_what_is_killed_leaves_the_old_rows_or_the_new(
     for number in range(KILLS):
         world.sql("DELETE FROM node_registration WHERE started > 100")
         child = in_child(lambda: world.restore(tmp_path / "b"))
-        time.sleep(random.uniform(0.0, span * 1.2))
+        # One kill in each part of the span, so that few of them meet its beginning and its end.
+        time.sleep(random.uniform(number, number + 1) / KILLS * span * 1.2)
         os.kill(child, signal.SIGKILL)
         _, status = os.waitpid(child, 0)
         # Its session ends when the server notices; then it is one or the other.

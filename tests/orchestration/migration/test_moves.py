@@ -63,7 +63,7 @@ async def test_a_guest_that_writes_all_the_time_loses_nothing(hosts):
         await boot_with_disk(a)
         await shell(a, "memory fill 32; memory dirty 2000")
         here, there, name = a, b, "b"
-        for number in share(range(20), 7):
+        for number in share(range(20), 10):
             await shell(here, f"echo {number} | tee /mnt/file >/tmp/file; sync")
             result = await move(here, name)
             assert result["downtime_seconds"] > 0

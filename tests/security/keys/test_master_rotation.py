@@ -19,7 +19,7 @@ from novacron.security.errors import KeyModuleAwayError, KeyringError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import ModuleOptions
 from novacron.security.keys.master_source import KeyReference
-from tests.sampling import EVERY, share
+from tests.sampling import share, stride
 from tests.security.keyring_version_1 import write_version_1
 from tests.security.stand_ins import prepared
 
@@ -80,7 +80,7 @@ def test_a_rotation_killed_before_any_of_its_writes_leaves_a_keyring_that_opens(
     tmp_path: Path, scenario: str, writes: int
 ) -> None:
     other = key_file(tmp_path / "other.key")
-    assert killed(scenario, tmp_path, other) >= writes
+    assert killed(scenario, tmp_path, other, stride(2)) >= writes
 
 
 @pytest.mark.slow
@@ -89,9 +89,9 @@ def test_so_does_one_into_a_hardware_module(
     tmp_path: Path, scenario: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with token(monkeypatch) as (hsm, options):
-        # Each of the files' writes is cut short above; the module changes what is between them.
+        # The files' writes are cut short above; the module changes what is between them.
         module = {"MODULE": str(options.module), "PIN": str(options.pin)}
-        steps = killed(scenario, tmp_path, hsm.reference, 1 if EVERY else 3, **module)
+        steps = killed(scenario, tmp_path, hsm.reference, stride(3), **module)
     assert steps >= 6
 
 
