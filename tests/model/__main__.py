@@ -38,6 +38,7 @@ def isolate(root: Path) -> None:
     libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     subprocess.run(["mount", "--make-rprivate", "/"], check=True)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    os.environ["no_proxy"] = "127.0.0.1"
     mount_tmpfs(root)
     (root / "storage").mkdir()
     mount_firmware(root)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import socket
 import struct
 import subprocess
+import tempfile
 import zlib
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +15,6 @@ BLOCK_BYTES = 32 * 1024
 """Half a qcow2 cluster, so that a write has to copy the other half from the backing file."""
 _OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
 _COMPRESSED, _ZERO = 1 << 62, 1
-_PROMPT = b"(qemu) "
 
 
 class Content(NamedTuple):
@@ -102,34 +101,22 @@ class Reader:
         return _content(size, values), (path, *below)
 
 
-def _write_command(index: int, value: int) -> str:
-    return f"write -q {f'-P {value}' if value else '-z'} {index * BLOCK_BYTES} {BLOCK_BYTES}"
+def write_command(index: int, value: int, flushed: bool = False) -> str:
+    options = ("-f " if flushed else "") + (f"-P {value}" if value else "-z")
+    return f"write -q {options} {index * BLOCK_BYTES} {BLOCK_BYTES}"
 
 
 def write_file(path: Path, image_format: str, index: int, value: int) -> None:
     """Fill a block of a stopped VM's disk."""
-    command = ["qemu-io", "-f", image_format, "-c", _write_command(index, value), str(path)]
+    command = ["qemu-io", "-f", image_format, "-c", write_command(index, value), str(path)]
     done = subprocess.run(command, capture_output=True, text=True)
     assert not done.returncode, f"cannot write to {path}: {done.stdout}{done.stderr}"
 
 
-def write_device(monitor: str, disk: str, index: int, value: int) -> None:
-    """Fill a block of a running VM's disk through its device, as the guest would, and flush it."""
-    device = f"/machine/peripheral/device-{disk}/virtio-backend"
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(120)
-        connection.connect(monitor)
-        _until_prompt(connection)
-        for command in (_write_command(index, value), "flush"):
-            connection.sendall(f'qemu-io -d {device} "{command}"\n'.encode())
-            said = _until_prompt(connection).partition(b"\r\n")[2]
-            assert not said, f"cannot write to {disk}: {said!r}"
-
-
-def _until_prompt(connection: socket.socket) -> bytes:
-    said = b""
-    while not said.endswith(_PROMPT):
-        more = connection.recv(65536)
-        assert more, "QEMU closed its monitor"
-        said += more
-    return said.removesuffix(_PROMPT)
+def as_qcow2(raw: bytes, compressed: bool) -> bytes:
+    with tempfile.TemporaryDirectory() as directory:
+        source, target = Path(directory, "raw"), Path(directory, "qcow2")
+        source.write_bytes(raw)
+        options = ["-f", "raw", "-O", "qcow2", *(["-c"] if compressed else [])]
+        subprocess.run(["qemu-img", "convert", *options, source, target], check=True)
+        return target.read_bytes()

@@ -7,21 +7,29 @@ from random import Random
 
 from hypothesis import HealthCheck, Phase, Verbosity, seed, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    rule,
+    run_state_machine_as_test,
+)
 
 from tests.model.operations import WEIGHTS
-from tests.model.operations.images import ImportImage
+from tests.model.operations.images import DownloadImage, ImportImage
 from tests.model.operations.operation import Operation
 from tests.model.operations.vms import Create, Delete, Migrate
 from tests.model.steps import Steps
+from tests.model.stories import stories
 
 RULES_PER_EPISODE = 60
+RULES_PER_STORY = 4
 
 Kinds = list[type[Operation]]
 RANDOM = st.randoms(use_true_random=True)
 KIND = st.sampled_from([kind for kind, weight in WEIGHTS.items() for _ in range(weight)])
 _QUEUED = KIND.filter(lambda kind: kind.QUEUES)
-_IN_PLACE = _QUEUED.filter(lambda kind: kind not in (Delete, Migrate))
+_IN_PLACE = _QUEUED.filter(lambda kind: not issubclass(kind, Delete | Migrate))
 QUEUE = st.lists(_QUEUED, min_size=2, max_size=4) | _QUEUED.map(lambda kind: [kind] * 3)
 INTERRUPTION = st.sampled_from(["cancel", "cancel", "kill qemu", "force stop", "kill node"])
 
@@ -39,6 +47,7 @@ class ClusterMachine(RuleBasedStateMachine):
         super().__init__()
         self._steps = steps
         self._last_step = last_step
+        self._rules_done = 0
 
     def _take(self, step: Callable[..., None], *arguments: object) -> None:
         if self._steps is None:
@@ -52,8 +61,16 @@ class ClusterMachine(RuleBasedStateMachine):
 
     @initialize(random=RANDOM)
     def populate(self, random: Random) -> None:
-        for kind in (ImportImage, ImportImage, Create, Create):
+        for kind in (ImportImage, DownloadImage, Create, Create):
             self._take(Steps.operate, [kind], random)
+        self._stories = stories(random)
+
+    @invariant()
+    def story(self) -> None:
+        """Not a rule, because Hypothesis switches some rules off for a whole episode."""
+        if self._rules_done % RULES_PER_STORY == 0:
+            self._take(next(self._stories))
+        self._rules_done += 1
 
     @rule(kinds=st.lists(KIND, min_size=3, max_size=3), random=RANDOM)
     def one_by_one(self, kinds: Kinds, random: Random) -> None:

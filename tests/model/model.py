@@ -114,6 +114,12 @@ class Model:
 def differences(expected: Model, found: Model) -> list[str]:
     """Why *found* is not what *expected* allows; empty if it is."""
     deleted = {name: replace(vm, trash={}) for name, vm in expected.deleted.items()} | found.deleted
+    for name, vm in deleted.items():
+        # Its last variables matter only to entries without a copy. A revival that fails overwrites them.
+        if name in expected.deleted and all(
+            one.variables for one in vm.trash.values() if "root" in one.disks
+        ):
+            deleted[name] = replace(vm, state=expected.deleted[name].state)
     wrong = list(_differing("vms", _predictable_part(found.vms, expected.vms), expected.vms))
     wrong += _differing("deleted", _predictable_part(deleted, expected.deleted), expected.deleted)
     images = {

@@ -1,4 +1,4 @@
-"""``python -m tests.model.plants FAULT …``: a node with a fault that once lost data, for the model to find."""
+"""``python -m tests.model.plants FAULT …``: a node with a fault that loses data, for the model to find."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 
-def _replace(owner: type, name: str, function: Any) -> None:
+def _replace(owner: Any, name: str, function: Any) -> None:
     assert hasattr(owner, name), f"{owner.__name__}.{name} is gone: plant the fault elsewhere"
     setattr(owner, name, function)
 
@@ -91,7 +91,23 @@ def deleting_migration() -> None:
     _replace(MigrationDestination, "_end_arrival", remove_all)
 
 
-PLANTS = {plant.__name__: plant for plant in (stale_undo, shrinking_resize, deleting_migration)}
+def early_mirror_end() -> None:
+    """A live migration stops copying the disks once they are equal, though the guest goes on writing."""
+    from novacron.vm.live import mirroring
+
+    until_equal = mirroring.until_equal
+
+    async def and_end(guest: Any, *arguments: Any) -> None:
+        await until_equal(guest, *arguments)
+        await mirroring.end(guest)
+
+    _replace(mirroring, "until_equal", and_end)
+
+
+PLANTS = {
+    plant.__name__: plant
+    for plant in (stale_undo, shrinking_resize, deleting_migration, early_mirror_end)
+}
 
 if __name__ == "__main__":
     PLANTS[sys.argv.pop(1)]()

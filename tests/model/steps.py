@@ -7,8 +7,9 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -16,6 +17,7 @@ from random import Random
 from novacron.units import KIB
 from tests.model import disk_bytes, ram
 from tests.model.checks import Checks, check_error
+from tests.model.guest_writes import RacingWriter, write_device
 from tests.model.model import Disk, Model, Vm
 from tests.model.mounts import NODES, POOLS
 from tests.model.nodes import NO_ANSWER, RESERVED_BYTES, ApiError, Cluster, wait_for
@@ -75,16 +77,36 @@ class Steps:
             kinds = [Create]
         if name:
             self._write(name, random)
-        choices = (
-            kind.choose(Choice(self.model, random, name, next(self._numbers), self._archives))
-            for kind in kinds
-        )
-        if operations := [operation for operation in choices if operation]:
+        operations: list[Operation] = []
+        for kind in kinds:
+            number = next(self._numbers)
+            choice = Choice(self.model, random, name, number, self._archives, operations)
+            if operation := kind.choose(choice):
+                operations.append(operation)
+        if operations:
             if interruption == "kill node" and not self._may_kill_node():
                 interruption = "cancel"
             if not operations[0].NEEDS_VM and interruption in ("kill qemu", "force stop"):
                 interruption = "cancel"
             self._perform(operations, interruption, random)
+
+    def story(
+        self, queues: Sequence[Sequence[type[Operation]]], random: Random, pool: str = ""
+    ) -> None:
+        """Queue after queue on one VM, if possible one that uses *pool*."""
+        self._focus = (pool and self._vm_using(pool, random)) or self._choose_vm(random)
+        for kinds in queues:
+            self.operate(kinds, random)
+        self._focus = ""
+
+    def _vm_using(self, pool: str, random: Random) -> str:
+        """A new one if there is none. Empty if that cannot be created."""
+        if all(pool not in vm.pools() for vm in self.model.vms.values()):
+            choice = Choice(self.model, random, "", next(self._numbers), self._archives)
+            if create := Create.choose(choice):
+                self._perform([replace(create, pool=pool)])
+        names = [name for name, vm in self.model.vms.items() if pool in vm.pools()]
+        return random.choice(names) if names else ""
 
     def _choose_vm(self, random: Random) -> str:
         """Mostly one whose pool is in trouble, if there is any."""
@@ -102,7 +124,7 @@ class Steps:
     ) -> None:
         names = " + ".join(type(operation).__name__ for operation in operations)
         self._begin(f"{names}{interruption and ', then '}{interruption}", bool(interruption))
-        node, began = self._cluster.nodes[operations[0].node], time.monotonic()
+        began = time.monotonic()
         victim, timer = operations[0].node, None
         if interruption:
             if any(isinstance(one, Migrate) for one in operations):
@@ -112,21 +134,14 @@ class Steps:
             arguments = interruption, victim, operations[0].name, random.random()
             timer = threading.Timer(delay, self._interrupt, arguments)
             timer.start()
-        submitted = [self._submit(operation) for operation in operations]
-        if timer is not None:
-            timer.join()
-        if interruption == "kill node":
-            self._cluster.restart(victim)
-        for outcome, task in submitted:
-            if task is not None:
-                task = node.ended(task)
-                error = task["error"] or {}
-                outcome.state, outcome.error = task["state"], " / ".join(error.values())
-                outcome.code = error.get("code", "")
-                check_error(outcome.code, str(outcome))
-            self._note(f"     {outcome}")
-            self.tally[type(outcome.operation).__name__, outcome.state] += 1
-        outcomes = [outcome for outcome, _ in submitted]
+        races = random is not None and self._may_race(operations, interruption)
+        with self._racing_writes(operations, random) if races else nullcontext():
+            submitted = [self._submit(operation) for operation in operations]
+            if timer is not None:
+                timer.join()
+            if interruption == "kill node":
+                self._cluster.restart(victim)
+            outcomes = [self._await(outcome, task) for outcome, task in submitted]
         assert interruption or all(one.state != "unanswered" for one in outcomes), "no answer"
         if len(operations) > 1:
             self.tally["(queue)", "done"] += 1
@@ -154,6 +169,17 @@ class Steps:
             return Outcome(operation, "unanswered", repr(exc)), None
         return Outcome(operation, "done"), answer.get("task")
 
+    def _await(self, outcome: Outcome, task: dict | None) -> Outcome:
+        if task is not None:
+            task = self._cluster.nodes[outcome.operation.node].ended(task)
+            error = task["error"] or {}
+            outcome.state, outcome.error = task["state"], " / ".join(error.values())
+            outcome.code = error.get("code", "")
+            check_error(outcome.code, str(outcome))
+        self._note(f"     {outcome}")
+        self.tally[type(outcome.operation).__name__, outcome.state] += 1
+        return outcome
+
     def _interrupt(self, interruption: str, at: str, name: str, position: float) -> None:
         """Runs in a thread of its own. A refusal means that it came too late."""
         node = self._cluster.nodes[at]
@@ -180,9 +206,6 @@ class Steps:
             at == vm.node for at, _ in self.model.unmounted
         ):
             return
-        # A paused guest writes nothing, and after a memory snapshot its QEMU aborts on a write.
-        if vm.paused:
-            return
         value = random.choice([0, *(random.randint(1, 255) for _ in range(7))])
         # A running QEMU has the variables in its own memory.
         if vm.state.variables and not vm.running and random.random() < 0.3:
@@ -195,10 +218,37 @@ class Steps:
             index = random.choice([*range(8), content.size_bytes // disk_bytes.BLOCK_BYTES - 1])
             vm.state.disks[disk] = Disk(pool, content.written(index, value))
             if vm.running:
-                disk_bytes.write_device(view["sockets"]["monitor"], disk, index, value)
+                write_device(view["sockets"]["monitor"], disk, index, value)
             else:
                 disk_bytes.write_file(self._seen.files[name][disk], "qcow2", index, value)
         self._note(f"   write {value} to block {index} of {disk} of {name}")
+
+    def _may_race(self, operations: Sequence[Operation], interruption: str) -> bool:
+        """Not where a write could fail, which the monitor does not report."""
+        if interruption not in ("", "cancel") or self.model.full or self.model.unmounted:
+            return False
+        if not all(one.COMMUTES_WITH_WRITES for one in operations):
+            return False
+        vm = self.model.vms[operations[0].name]
+        return vm.running and not vm.paused
+
+    @contextmanager
+    def _racing_writes(self, operations: Sequence[Operation], random: Random) -> Iterator[None]:
+        first = operations[0]
+        migrates = any(isinstance(one, Migrate) for one in operations)
+        writer = RacingWriter(
+            self._seen.views[first.name]["sockets"]["monitor"],
+            self.model.vms[first.name].state.disks,
+            # How many numbers it draws depends on the race.
+            Random(random.random()),
+            self._cluster.nodes[first.node].process.process.pid if migrates else None,
+        )
+        with writer.writing(self._seconds.get(type(first), 0.1)):
+            yield
+            # Merges and rollbacks are tasks of their own.
+            self._checks.settle(self.model)
+        self._note(f"     the guest made {writer.acknowledged} writes meanwhile")
+        self.tally[f"(writes in {type(first).__name__})", "done"] += writer.acknowledged
 
     # --- Trouble ---------------------------------------------------------------------------------
 
@@ -251,10 +301,11 @@ class Steps:
     ) -> None:
         """One VM is used before, during and after trouble with its pool, and then its node is killed.
         What a failed task leaves behind shows only after such a sequence, which chance rarely makes."""
-        names = [name for name, vm in self.model.vms.items() if "small" in vm.pools()]
-        if not names or self.model.full or self.model.unmounted:
+        if self.model.full or self.model.unmounted:
             return
-        self._focus = random.choice(names)
+        self._focus = self._vm_using("small", random)
+        if not self._focus:
+            return
         for kinds, then in zip(phases, (change, change, Steps.kill_node), strict=True):
             for kind in kinds:
                 self.operate([kind], random)

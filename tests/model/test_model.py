@@ -46,14 +46,16 @@ def test_a_long_run_on_a_fresh_seed_keeps_every_disk(part: int) -> None:
 @soak_only
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize(
-    ("plant", "seed", "symptom"),
+    ("plant", "symptom"),
     [
-        ("stale_undo", 31, r"Restore.*: failed[\s\S]*kill node.*\nTraceback"),
-        ("shrinking_resize", 2, r"AssertionError: this has to be refused: Resize"),
-        ("deleting_migration", 3, r"Migrate[\s\S]*FileNotFoundError"),
+        ("stale_undo", r"Restore.*: failed[\s\S]*kill node.*\nTraceback"),
+        ("shrinking_resize", r"AssertionError: this has to be refused: Resize"),
+        ("deleting_migration", r"Migrate[\s\S]*FileNotFoundError"),
+        ("early_mirror_end", r"writes meanwhile\nTraceback[\s\S]*disks\.\w+ is Disk"),
     ],
 )
-def test_a_planted_fault_is_found(plant: str, seed: int, symptom: str) -> None:
-    done = run("--plant", plant, "--seed", str(seed), "--steps", "5000")
+def test_a_planted_fault_is_found(plant: str, symptom: str) -> None:
+    """On a fresh seed: the stories have to reach it, not luck."""
+    done = run("--plant", plant, "--steps", "1000")
     assert done.returncode == 1, done.stdout
     assert re.search(symptom, done.stdout), done.stdout

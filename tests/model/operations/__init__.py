@@ -1,6 +1,6 @@
 """Everything that an operator can ask for. A new operation is a class here and an entry in WEIGHTS."""
 
-from tests.model.operations import copies, disks, images, power, snapshots, trash, vms
+from tests.model.operations import copies, disks, images, pools, power, snapshots, trash, vms
 from tests.model.operations.operation import Operation
 
 WEIGHTS: dict[type[Operation], int] = {
@@ -10,7 +10,9 @@ WEIGHTS: dict[type[Operation], int] = {
     vms.Protect: 1,
     vms.Eject: 1,
     vms.Delete: 1,
-    vms.Migrate: 5,
+    vms.Migrate: 4,
+    vms.MigrateOffline: 2,
+    vms.PlanMigration: 1,
     power.Start: 5,
     power.Stop: 1,
     power.ForceStop: 1,
@@ -27,8 +29,11 @@ WEIGHTS: dict[type[Operation], int] = {
     copies.Export: 2,
     copies.Import: 2,
     images.ImportImage: 1,
+    images.DownloadImage: 1,
     images.DeleteImage: 2,
     trash.RestoreTrash: 4,
     trash.PurgeTrash: 2,
-    trash.ReviveVm: 1,
+    trash.PurgeDeleted: 1,
+    trash.ReviveVm: 2,
+    pools.RepairPools: 1,
 }

@@ -12,6 +12,8 @@ from tests.model.mounts import POOLS
 from tests.model.nodes import Node
 from tests.model.operations.operation import Choice, Operation, Target, require
 
+DATA_DISKS = ["data", "logs"]
+
 
 @dataclass
 class AddDisk(Operation):
@@ -20,7 +22,7 @@ class AddDisk(Operation):
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
-        disk = choice.random.choice(["data", "logs"])
+        disk = choice.random.choice(DATA_DISKS)
         if disk in choice.vm.state.disks and not choice.rarely():
             return None
         return cls(*choice.subject, disk, choice.random.choice([*POOLS, *[choice.vm.pool] * 6]))
@@ -57,10 +59,14 @@ class Resize(Operation):
     @classmethod
     def choose(cls, choice: Choice) -> Self:
         random, disks = choice.random, choice.vm.state.disks
+        for ahead in reversed(choice.ahead):
+            # Larger than the disk when it is submitted, but smaller when it runs.
+            if isinstance(ahead, Resize) and not ahead.relative and not choice.rarely():
+                return cls(*choice.subject, ahead.disk, max(1, ahead.mib - 1), False)
         disk = random.choice(sorted(disks))
         if random.random() < 0.25:
             return cls(*choice.subject, disk, 1, True)
-        mib = disks[disk].content.size_bytes // MIB + random.choice([1, 2, 3, 4])
+        mib = disks[disk].content.size_bytes // MIB + random.choice([1, 2, 2, 3, 3, 4])
         return cls(*choice.subject, disk, 1 if choice.rarely() else mib, False)
 
     def submit(self, node: Node) -> Any:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass, field
 from typing import Any, Self
+from urllib.parse import urlencode
 
-from tests.model.disk_bytes import BLOCK_BYTES, content_of
+from tests.model import web_server
+from tests.model.disk_bytes import BLOCK_BYTES, as_qcow2, content_of
 from tests.model.model import Image, Model
 from tests.model.mounts import NODES
 from tests.model.nodes import Node
@@ -17,7 +20,10 @@ MOST_IMAGES = 4
 @dataclass
 class ImportImage(Operation):
     image: Image
-    raw: bytes = field(repr=False)
+    format: str
+    checksum: str
+    """none, right or wrong."""
+    file: bytes = field(repr=False)
 
     NEEDS_VM = False
     QUEUES = False
@@ -32,19 +38,35 @@ class ImportImage(Operation):
         raw = b"".join(block.ljust(BLOCK_BYTES, b"\0") for block in blocks)
         raw += b"".join(random.randbytes(1) * BLOCK_BYTES for _ in range(4))
         image = Image(kind, random.choice(["local", "small", "shared"]), content_of(raw))
-        return cls(random.choice(NODES), f"image{choice.number}", image, raw)
+        format = random.choice(["raw", "qcow2", "compressed qcow2"]) if kind == "disk" else "raw"
+        file = raw if format == "raw" else as_qcow2(raw, compressed=format != "qcow2")
+        checksum = "wrong" if choice.rarely() else random.choice(["none", "right"])
+        return cls(random.choice(NODES), f"image{choice.number}", image, format, checksum, file)
+
+    def fields(self) -> dict[str, str]:
+        fields = {"name": self.name, "kind": self.image.kind, "pool": self.image.pool}
+        if self.checksum != "none":
+            summed = self.file if self.checksum == "right" else self.file[1:]
+            fields["sha256"] = hashlib.sha256(summed).hexdigest()
+        return fields
 
     def submit(self, node: Node) -> Any:
-        query = f"name={self.name}&kind={self.image.kind}&pool={self.image.pool}"
-        return node.call("PUT", f"images/upload?{query}", self.raw)
+        return node.call("PUT", f"images/upload?{urlencode(self.fields())}", self.file)
 
     def apply(self, model: Model) -> None:
+        require(self.checksum != "wrong", "another checksum")
         require(not model.is_unmounted(self.node, {self.image.pool}), "unmounted")
         model.images[self.node, self.name] = self.image
         model.known_images.add(self.image.content)
 
     def pools(self, model: Model) -> set[tuple[str, str]]:
         return {(self.node, self.image.pool)}
+
+
+class DownloadImage(ImportImage):
+    def submit(self, node: Node) -> Any:
+        url = web_server.publish(self.name, self.file)
+        return node.call("POST", "images", self.fields() | {"url": url})
 
 
 @dataclass

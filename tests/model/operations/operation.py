@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, ClassVar, NamedTuple, Self
@@ -45,6 +46,8 @@ class Choice:
     number: int
     """Unique in the run, for new names."""
     archives: list[tuple[bytes, Vm]]
+    ahead: Sequence[Operation] = ()
+    """In the same queue. The model does not know their effects yet."""
 
     @property
     def vm(self) -> Vm:
@@ -75,6 +78,8 @@ class Operation(ABC):
     """Whether it waits for the VM's earlier tasks. Else it is only ever asked for alone."""
     REBOOTS: ClassVar[bool] = False
     """Whether an interruption may leave a running VM booted again."""
+    COMMUTES_WITH_WRITES: ClassVar[bool] = False
+    """Whether the guest's writes end up in the same place before, during and after it."""
     CREATES: ClassVar[bool] = False
     """Whether it may start a new VM, whose disks a rollback then puts into the trash."""
 

@@ -77,6 +77,7 @@ class Restore(_OfSnapshot):
 
 class DeleteSnapshot(_OfSnapshot):
     NEEDS_SPACE = False
+    COMMUTES_WITH_WRITES = True
 
     def submit(self, node: Node) -> Any:
         return node.call("DELETE", f"vms/{self.name}/snapshots/{self.snapshot}")

@@ -8,6 +8,7 @@ from typing import Any, Self
 from tests.model.model import Displaced, Model
 from tests.model.mounts import POOLS
 from tests.model.nodes import Node
+from tests.model.operations.disks import DATA_DISKS
 from tests.model.operations.operation import MOST_VMS, Choice, Operation, Target, require
 
 
@@ -21,11 +22,22 @@ class _OfEntry(Operation):
         return cls(*choice.subject, choice.random.choice(entries)) if entries else None
 
 
+@dataclass
 class RestoreTrash(_OfEntry):
+    disk: str | None = None
+    """Another name for a disk that was removed."""
+
     REBOOTS = True
 
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        chosen = super().choose(choice)
+        if chosen and "root" not in choice.vm.trash[chosen.entry].disks:
+            chosen.disk = choice.random.choice([None, None, *DATA_DISKS])
+        return chosen
+
     def submit(self, node: Node) -> Any:
-        return node.call("POST", f"trash/{self.entry}/restore", {})
+        return node.call("POST", f"trash/{self.entry}/restore", {"name": self.disk})
 
     def apply(self, model: Model) -> None:
         vm = self.vm(model)
@@ -33,8 +45,9 @@ class RestoreTrash(_OfEntry):
         kept = vm.trash.pop(self.entry)
         model.discarded.append(kept.disks)
         if "root" not in kept.disks:
-            require(not kept.disks.keys() & vm.state.disks.keys(), "name taken")
-            vm.state.disks |= kept.disks
+            [(name, disk)] = kept.disks.items()
+            require((self.disk or name) not in vm.state.disks, "name taken")
+            vm.state.disks[self.disk or name] = disk
             return
         model.displaced.append(Displaced(self.name, vm.state.disks))
         was_running, variables, vm.state = vm.running, vm.state.variables, kept.cold()
@@ -65,6 +78,32 @@ class PurgeTrash(_OfEntry):
         vm = self.vm(model)
         require(self.entry in vm.trash, "no such entry")
         model.discarded.append(vm.trash.pop(self.entry).disks)
+
+
+@dataclass
+class PurgeDeleted(Operation):
+    """An entry whose VM is gone. Its other entries may stand on the same files."""
+
+    entry: str
+
+    NEEDS_VM = False
+    NEEDS_SPACE = False
+    QUEUES = False
+
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        deleted = sorted(choice.model.deleted.items())
+        entries = [(vm.node, name, id) for name, vm in deleted for id in vm.trash]
+        return cls(*choice.random.choice(entries)) if entries else None
+
+    def submit(self, node: Node) -> Any:
+        return node.call("DELETE", f"trash/{self.entry}")
+
+    def apply(self, model: Model) -> None:
+        del model.deleted[self.name].trash[self.entry]
+
+    def pools(self, model: Model) -> set[tuple[str, str]]:
+        return {(self.node, pool) for pool in POOLS}
 
 
 @dataclass

@@ -173,14 +173,20 @@ class Delete(Operation):
 
 @dataclass
 class Migrate(Operation):
+    """Live if the VM runs."""
+
     to: str
+
+    COMMUTES_WITH_WRITES = True
+    OFFLINE = False
 
     @classmethod
     def choose(cls, choice: Choice) -> Self:
         return cls(*choice.subject, next(node for node in NODES if node != choice.vm.node))
 
     def submit(self, node: Node) -> Any:
-        return node.call("POST", f"vms/{self.name}/migrate", {"to": f"node-{self.to}"})
+        request = {"to": f"node-{self.to}", "offline": self.OFFLINE}
+        return node.call("POST", f"vms/{self.name}/migrate", request)
 
     def apply(self, model: Model) -> None:
         vm = self.vm(model)
@@ -192,3 +198,31 @@ class Migrate(Operation):
         here = super().pools(model)
         there = {pool for _, pool in here} | model.image_pools(self.to)
         return here | {(self.to, pool) for pool in there}
+
+
+class MigrateOffline(Migrate):
+    COMMUTES_WITH_WRITES = False
+    REBOOTS = True
+    OFFLINE = True
+
+    def apply(self, model: Model) -> None:
+        super().apply(model)
+        if (vm := self.vm(model)).running:
+            vm.boot()
+
+    def asks_guest_to_shut_down(self) -> bool:
+        return True
+
+
+class PlanMigration(Migrate):
+    """A dry run, which changes nothing."""
+
+    COMMUTES_WITH_WRITES = False
+    NEEDS_POOL = False
+    QUEUES = False
+
+    def submit(self, node: Node) -> Any:
+        return node.call("POST", f"vms/{self.name}/migrate/plan", {"to": f"node-{self.to}"})
+
+    def apply(self, model: Model) -> None:
+        self.vm(model)

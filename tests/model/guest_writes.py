@@ -1,0 +1,148 @@
+"""Writes to a running VM's disks through their devices, as its guest would: between tasks, and during one."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from itertools import cycle
+from random import Random
+
+from tests.integration.node_process import DEADLINE
+from tests.model.disk_bytes import BLOCK_BYTES, write_command
+from tests.model.model import Disk
+
+_PROMPT, _END_OF_ECHO = b"(qemu) ", b"\x1b[K"
+FROZEN_SECONDS = 0.2
+"""How long a frozen node waits for QEMU, which may itself be waiting for that node."""
+
+
+class Monitor:
+    """QEMU's human monitor. Raises ConnectionError once QEMU has ended."""
+
+    def __init__(self, path: str) -> None:
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._said = b""
+        self._socket.connect(path)
+        self.read_until(_PROMPT)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def type(self, keys: str) -> None:
+        self._socket.sendall(keys.encode())
+
+    def read_until(self, end: bytes, seconds: float = DEADLINE) -> bytes:
+        """Raises TimeoutError, and can then be repeated."""
+        self._socket.settimeout(seconds)
+        while not self._said.endswith(end):
+            if not (more := self._socket.recv(65536)):
+                raise ConnectionError("QEMU closed its monitor")
+            self._said += more
+        said, self._said = self._said, b""
+        return said.removesuffix(end)
+
+    def answer(self, seconds: float = DEADLINE) -> bytes:
+        return self.read_until(_PROMPT, seconds).partition(b"\r\n")[2]
+
+
+def _write_line(disk: str, index: int, value: int) -> str:
+    device = f"/machine/peripheral/device-{disk}/virtio-backend"
+    return f'qemu-io -d {device} "{write_command(index, value, flushed=True)}"'
+
+
+def _acknowledge(monitor: Monitor, disk: str) -> None:
+    said = monitor.answer()
+    assert not said, f"cannot write to {disk}: {said!r}"
+
+
+def write_device(monitor_path: str, disk: str, index: int, value: int) -> None:
+    """Fill a block, and flush it."""
+    with closing(Monitor(monitor_path)) as monitor:
+        monitor.type(_write_line(disk, index, value) + "\n")
+        _acknowledge(monitor, disk)
+
+
+class RacingWriter:
+    """Fills block after block while a task runs, and enters each acknowledged write in *disks*.
+
+    Unlike a guest, the monitor could go on writing when a migration has stopped the VM and handed its disks
+    over. QEMU leaves that hand-over to the node, so the node with *source_pid* is frozen from the moment
+    at which the VM is seen running until the write is on its way.
+    """
+
+    def __init__(
+        self, monitor_path: str, disks: dict[str, Disk], random: Random, source_pid: int | None
+    ) -> None:
+        self._monitor = Monitor(monitor_path)
+        self._disks = disks
+        self._random = random
+        self._source_pid = source_pid
+        self._ended = threading.Event()
+        self.acknowledged = 0
+
+    @contextmanager
+    def writing(self, task_seconds: float) -> Iterator[None]:
+        with closing(self._monitor), ThreadPoolExecutor(1) as thread:
+            writes = thread.submit(self._write_until_ended, task_seconds)
+            try:
+                yield
+            finally:
+                self._ended.set()
+            writes.result()
+
+    def _write_until_ended(self, task_seconds: float) -> None:
+        # A block is written again as late as possible: that would hide the loss of its earlier write.
+        blocks = [
+            (name, index)
+            for name, disk in sorted(self._disks.items())
+            for index in range(disk.content.size_bytes // BLOCK_BYTES)
+        ]
+        self._random.shuffle(blocks)
+        for name, index in cycle(blocks):
+            if self._ended.wait(task_seconds / 30):
+                return
+            value = self._random.randint(1, 255)
+            try:
+                if not self._begin(_write_line(name, index, value)):
+                    continue
+            except ConnectionError:
+                return  # The VM has migrated; if not, the check finds that QEMU is gone.
+            _acknowledge(self._monitor, name)
+            pool, content = self._disks[name]
+            self._disks[name] = Disk(pool, content.written(index, value))
+            self.acknowledged += 1
+
+    def _begin(self, line: str) -> bool:
+        monitor = self._monitor
+        if self._source_pid is None:
+            monitor.type(line + "\n")
+            return True
+        keys_to_prompt = ""
+        with _frozen(self._source_pid), suppress(TimeoutError):
+            monitor.type("info status\n")
+            if b"running" not in monitor.answer(FROZEN_SECONDS):
+                return False
+            # QEMU reads one key at a time. Only the last one may be left when the node goes on.
+            keys_to_prompt = "\b" * len(line) + "\n"
+            monitor.type(line)
+            monitor.read_until(line.encode() + _END_OF_ECHO, FROZEN_SECONDS)
+            monitor.type("\n")
+            return True
+        monitor.type(keys_to_prompt)
+        monitor.answer()
+        return False
+
+
+@contextmanager
+def _frozen(child_pid: int) -> Iterator[None]:
+    os.kill(child_pid, signal.SIGSTOP)
+    try:
+        os.waitid(os.P_PID, child_pid, os.WSTOPPED)
+        yield
+    finally:
+        os.kill(child_pid, signal.SIGCONT)

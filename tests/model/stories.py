@@ -1,0 +1,36 @@
+"""Sequences that chance rarely makes: an operation that succeeds, or can lose data, only after certain others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from random import Random
+
+from tests.model.operations import WEIGHTS
+from tests.model.operations.disks import Resize
+from tests.model.operations.power import Pause, Resume, Start
+from tests.model.operations.snapshots import DeleteSnapshot, Restore, Snapshot
+from tests.model.operations.trash import PurgeDeleted, ReviveVm
+from tests.model.operations.vms import Delete, Migrate
+from tests.model.steps import Steps
+
+
+def stories(random: Random) -> Iterator[Callable[[Steps], None]]:
+    """Without end, and each once before any is repeated."""
+    pick, story = random.choice, partial(partial, Steps.story, random=random)
+    while True:
+        anything = [[kind] for kind in random.choices(list(WEIGHTS), list(WEIGHTS.values()), k=2)]
+        deletion = pick([[[Restore, Delete]], [[Restore], [Delete], [PurgeDeleted]]])
+        # A restore has the most to roll back.
+        phases = [[Snapshot], [Restore], [Snapshot, Start, Resize]]
+        deck = [
+            story(queues=[[Start], [Resize, Resize, Resize]]),
+            story(queues=[[Start], [Migrate]], pool=pick(["local", "small"])),
+            story(queues=[[Start], [Migrate]], pool="undeclared"),
+            story(queues=[[Start], [Snapshot], [Snapshot], [DeleteSnapshot], [DeleteSnapshot]]),
+            story(queues=[[Start], [Pause], *anything, [Resume]]),
+            story(queues=[[Snapshot], [Restore], *deletion, [ReviveVm]]),
+            partial(Steps.outage, change=Steps.change_space, phases=phases, random=random),
+        ]
+        random.shuffle(deck)
+        yield from deck
