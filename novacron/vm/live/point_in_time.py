@@ -36,6 +36,7 @@ PAST: Final = "past-"
 SINCE: Final = "since-"
 """Begins the names of bitmaps."""
 CHANGED: Final = "changed"
+MAX_SNAPSHOTS_TO_LIST: Final = 20
 WHAT: Final = "read a disk as it is now"
 
 _bitmaps: WeakKeyDictionary[Guest, set[tuple[str, str]]] = WeakKeyDictionary()
@@ -101,9 +102,12 @@ async def of_running(
       freeze: Whether the guest's agent, if it has one, freezes its file systems for that moment.
     """
     disks = written(machine)
-    tracking = await _forget_moments(guest, but=earlier)
     # Before any scratch file is open: looking a node up is slow while QEMU has a new file.
     nodes = [await driver_for(pools, disk.pool).node_name(guest, disk.file) for disk in disks]
+    if guest not in _bitmaps:
+        expected = {(node, SINCE + earlier) for node in nodes if node}
+        _bitmaps[guest] = expected | await _leftover_bitmaps(machine, guest)
+    tracking = await _forget_moments(guest, but=earlier)
     actions, tracked = [], set()
     for disk, node in zip(disks, nodes, strict=True):
         if node is None:
@@ -162,17 +166,21 @@ def _scratch(disk: Disk) -> str:
     return f"{disk.file}.scratch"
 
 
+async def _leftover_bitmaps(vm: Vm, guest: Guest) -> set[tuple[str, str]]:
+    """Those of an earlier run of the node. On a long chain they are left to end with QEMU: it would be
+    blocked for many seconds by listing them, and they take 2 MiB for each TiB of disk."""
+    if len(vm.snapshots) > MAX_SNAPSHOTS_TO_LIST:
+        return set()
+    return {
+        (node["node-name"], bitmap["name"])
+        for node in await guest.execute("query-named-block-nodes", {"flat": True})
+        for bitmap in node.get("dirty-bitmaps", ())
+        if bitmap.get("name", "").startswith(SINCE)
+    }
+
+
 async def _forget_moments(guest: Guest, but: str) -> set[str]:
     """Remove the bitmaps of other moments. Returns the nodes that know what was written since *but*."""
-    if guest not in _bitmaps:
-        # Seconds on a long chain, so only once: an earlier run of the node may have left some.
-        nodes = await guest.execute("query-named-block-nodes", {"flat": True}, within=SLOW)
-        _bitmaps[guest] = {
-            (node["node-name"], bitmap["name"])
-            for node in nodes
-            for bitmap in node.get("dirty-bitmaps", ())
-            if bitmap.get("name", "").startswith(SINCE)
-        }
     tracking = set()
     for node, name in sorted(_bitmaps[guest]):
         bitmap = {"node": node, "name": name}
