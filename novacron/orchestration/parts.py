@@ -151,6 +151,7 @@ class Parts:
                 self.inventory, self.pools, self.admission, self.tasks, restores, self.trash_store
             ),
             node_name,
+            lambda pool: self.pool_service.may_be_shared(pool),
         )
         self.clones = Clones(
             self.inventory,

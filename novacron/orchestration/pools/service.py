@@ -141,7 +141,7 @@ class PoolService:
             for one in findings
             if one.kind == "orphan" and one.owner not in self._inventory.machines
         ]
-        if unowned and await self._may_be_shared(pool):
+        if unowned and await self.may_be_shared(pool):
             foreign = set(unowned)
         else:
             foreign = {
@@ -152,7 +152,7 @@ class PoolService:
             }
         return [one for one in findings if one not in foreign]
 
-    async def _may_be_shared(self, pool: Pool) -> bool:
+    async def may_be_shared(self, pool: Pool) -> bool:
         """Also where vm.shared_pools omits the pool, or a node cannot tell."""
         if pool.shared or pool.name == LOCAL:
             return pool.shared

@@ -1,5 +1,7 @@
 """Whatever the configurations say, a migration copies a pool's files exactly if the nodes do not share it."""
 
+import shutil
+
 import pytest
 
 from novacron.orchestration.migration import messages
@@ -42,6 +44,19 @@ async def test_files_stay_in_a_pool_that_is_not_declared_on_both(hosts, tmp_path
         assert inodes(tmp_path) == before
         assert b.inventory.machine("web").disks[0].pool == name
         assert await runs(b)
+
+
+@pytest.mark.parametrize("same_storage", [True, False])
+async def test_a_node_does_not_adopt_the_trash_of_another(hosts, tmp_path, same_storage):
+    mount(hosts[0], "team", tmp_path / "a", declared=True)
+    mount(hosts[1], "team", tmp_path / ("a" if same_storage else "b"), declared=False)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        vm = await create(a, "web", pool="team", start=False)
+        await a.trash_store.keep_vm(vm, "rollback")
+        if not same_storage:
+            shutil.copytree(tmp_path / "a/trash", tmp_path / "b/trash", dirs_exist_ok=True)
+        await b.trash_store.adopt_unrecorded(b.pool_service.may_be_shared)
+        assert len(b.trash_store.entries()) == (0 if same_storage else 1)
 
 
 @pytest.mark.parametrize("probes", [True, False])

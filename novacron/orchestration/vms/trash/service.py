@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -28,7 +29,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.spec import new_id
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.pools import Pool, Pools
 
 log = logging.getLogger("novacron.trash")
 
@@ -69,6 +70,7 @@ class Trash:
         disks: Disks,
         revival: Revival,
         node_name: str,
+        may_be_shared: Callable[[Pool], Awaitable[bool]],
     ) -> None:
         self._records = records
         self._inventory = inventory
@@ -80,6 +82,7 @@ class Trash:
         self._disks = disks
         self._revival = revival
         self._node_name = node_name
+        self._may_be_shared = may_be_shared
         self._countdown = Countdown()
         self._counted_at: float | None = None
         self._retry_at: dict[str, float] = {}
@@ -203,7 +206,7 @@ class Trash:
         last_clock: float | None = None
         while True:
             with contained("look for unrecorded directories in the trash"):
-                await self._store.adopt_unrecorded()
+                await self._store.adopt_unrecorded(self._may_be_shared)
             now, clock = trio.current_time(), time.time()
             entries, before = self._store.entries(), self._countdown
             self._countdown = before.advanced(

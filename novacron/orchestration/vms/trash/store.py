@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -186,19 +186,23 @@ class TrashStore:
                     await trash.move(pool, file, f"{directory}/{file}")
         return entries
 
-    async def adopt_unrecorded(self) -> None:
+    async def adopt_unrecorded(self, may_be_shared: Callable[[Pool], Awaitable[bool]]) -> None:
         """Record what an earlier release or a crash left in the trash of this node's own pools."""
+        own = []
+        for pool in self._pools.all():
+            try:
+                await self._pools.check(pool)
+                await trash.prepare(pool)
+            except NovaCronError as exc:
+                log.debug("the trash of a pool is skipped: %s", exc)
+                continue
+            # In a shared pool it may be on another node's record.
+            if not pool.shared and await self._unrecorded(pool) and not await may_be_shared(pool):
+                own.append(pool)
         async with self._moving:
             groups: list[tuple[trash.Found, dict[str, str]]] = []
-            for pool in self._pools.all():
-                try:
-                    await self._pools.check(pool)
-                    await trash.prepare(pool)
-                except NovaCronError as exc:
-                    log.debug("the trash of a pool is skipped: %s", exc)
-                    continue
-                # In a shared pool it may be on another node's record.
-                for found in [] if pool.shared else await self._unrecorded(pool):
+            for pool in own:
+                for found in await self._unrecorded(pool):
                     for first, directories in groups:
                         close = abs(first.moved_at - found.moved_at) < SAME_MOVE_SECONDS
                         if first.vm_id == found.vm_id and close and pool.name not in directories:

@@ -164,7 +164,7 @@ async def test_what_an_earlier_release_set_aside_is_listed_and_restored(host):
         await trio.run_process(["qemu-io", "-c", "write -P 7 0 4k", old / "root.qcow2"])
         await trio.run_process([*new, *below, old / "root.1.qcow2"])
         for _ in range(2):
-            await parts.trash_store.adopt_unrecorded()
+            await parts.trash_store.adopt_unrecorded(parts.pool_service.may_be_shared)
         [entry] = await entries(parts)
         assert (entry["vm"], entry["reason"], entry["disks"]) == ("db", "fail-over", ["root"])
         name = (await bring_back(parts, entry))["name"]
