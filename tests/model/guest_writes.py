@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
@@ -50,14 +52,20 @@ class Monitor:
         return self.read_until(_PROMPT, seconds).partition(b"\r\n")[2]
 
 
-def _write_line(disk: str, index: int, value: int) -> str:
+def _write_line(disk: str, index: int, value: int, *, blocking: bool = True) -> str:
+    command = ("" if blocking else "aio_") + write_command(index, value, flushed=True)
     device = f"/machine/peripheral/device-{disk}/virtio-backend"
-    return f'qemu-io -d {device} "{write_command(index, value, flushed=True)}"'
+    return f'qemu-io -d {device} "{command}"'
 
 
 def _acknowledge(monitor: Monitor, disk: str) -> None:
     said = monitor.answer()
     assert not said, f"cannot write to {disk}: {said!r}"
+
+
+def _completed_writes(monitor: Monitor) -> int:
+    monitor.type("info blockstats\n")
+    return sum(map(int, re.findall(rb" wr_operations=(\d+)", monitor.answer())))
 
 
 def write_device(monitor_path: str, disk: str, index: int, value: int) -> None:
@@ -73,6 +81,9 @@ class RacingWriter:
     Unlike a guest, the monitor could go on writing when a migration has stopped the VM and handed its disks
     over. QEMU leaves that hand-over to the node, so the node with *source_pid* is frozen from the moment
     at which the VM is seen running until the write is on its way.
+
+    The writes are asynchronous, as a guest's are. A blocking one holds up QEMU's main loop, and so
+    deadlocks with a commit job that keeps the disk drained until the node finalizes it.
     """
 
     def __init__(
@@ -108,11 +119,18 @@ class RacingWriter:
                 return
             value = self._random.randint(1, 255)
             try:
-                if not self._begin(_write_line(name, index, value)):
+                completed = _completed_writes(self._monitor)
+                if not self._begin(_write_line(name, index, value, blocking=False)):
                     continue
             except ConnectionError:
                 return  # The VM has migrated; if not, the check finds that QEMU is gone.
             _acknowledge(self._monitor, name)
+            # QEMU completes every request before it hands the VM over.
+            with suppress(ConnectionError):
+                give_up = time.monotonic() + DEADLINE
+                while _completed_writes(self._monitor) == completed:
+                    assert time.monotonic() < give_up, f"a write to {name} does not complete"
+                    time.sleep(0.005)
             pool, content = self._disks[name]
             self._disks[name] = Disk(pool, content.written(index, value))
             self.acknowledged += 1
