@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from tests.model.model import Displaced, Model
 from tests.model.operations.operation import Operation, Refused
+from tests.model.operations.vms import Delete
 
 
 @dataclass
@@ -105,6 +106,11 @@ def _rolled_back(state: Model, after: Model | None, operation: Operation) -> Ite
         resumed.vms[operation.name].paused = False
         stopped.vms[operation.name].stop()
         yield from (resumed, stopped)
+    if after is not None and isinstance(operation, Delete):
+        # A forced deletion ends QEMU first, and can be cancelled until it has ended.
+        stopped = deepcopy(state)
+        stopped.vms[operation.name].stop()
+        yield stopped
     if not operation.REBOOTS or after is None:
         return
     for reboots in {False, state.vms[operation.name].running}:

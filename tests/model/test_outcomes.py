@@ -37,6 +37,14 @@ def test_a_disk_removed_just_before_the_vm_is_deleted_has_to_be_in_the_trash() -
     assert differences(expected, deleted_with(DATA, ROOT))
 
 
+def test_a_cancelled_deletion_may_leave_the_vm_stopped_but_whole() -> None:
+    running = with_data_disk()
+    running.vms["vm"].boot()
+    possible = possible_states(running, [Outcome(Delete("a", "vm", True), "cancelled")], "cancel")
+    assert with_data_disk() in possible
+    assert all(len(one.vms["vm"].state.disks) == 2 for one in possible if one.vms)
+
+
 def test_the_trash_of_a_deleted_vm_has_to_keep_its_bytes() -> None:
     assert not differences(deleted_with(DATA), deleted_with(DATA))
     assert differences(deleted_with(DATA), deleted_with())
