@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from novacron.errors import NovaCronError
 from novacron.record import Record
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmError
@@ -114,7 +115,8 @@ async def reaching(
     listener.listen(64)
 
     async def pass_on(connection: trio.SocketStream) -> None:
-        with contextlib.suppress(VmError, trio.BrokenResourceError, trio.ClosedResourceError):
+        # QEMU reports the closed connection, which fails the migration with a reason.
+        with contextlib.suppress(NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError):
             async with connection, await dial() as far:
                 await relay(connection, far)
 

@@ -5,6 +5,7 @@ import contextlib
 import pytest
 import trio
 
+from novacron.errors import NetworkError
 from novacron.orchestration.migration import source
 from novacron.orchestration.requests import DrainNode, MigrateVm, StopVm
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
@@ -55,9 +56,21 @@ async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
 async def fails_and_leaves_nothing(a, b):
     task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
     with trio.fail_after(60):
-        assert (await a.tasks.ended(task.id)).state == "failed"
+        done = await a.tasks.ended(task.id)
+    assert done.state == "failed"
+    assert done.error["code"] != "task.unexpected"
     await until(lambda: nothing_is_left(b), "the end of what was prepared")
     assert await runs(a)
+
+
+async def test_one_whose_disk_stream_cannot_connect_fails_with_a_reason(hosts, monkeypatch):
+    async def refuse(*_):
+        raise NetworkError("cannot connect", why="Connection refused")
+
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        monkeypatch.setattr(hosts[0].peers, "open_stream", refuse)
+        await fails_and_leaves_nothing(a, b)
 
 
 async def test_one_whose_memory_stream_closes_after_the_last_byte_fails(hosts, monkeypatch):
