@@ -94,10 +94,7 @@ def test_phases_are_equal_parts_in_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("words", [1, 8, 64, 256])
-def test_in_each_page_so_many_words_are_another_ones(
-    words: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(hde_data, "_MASKS", 2)  # Each takes long to draw.
+def test_in_each_page_so_many_words_are_another_ones(words: int, tmp_path: Path) -> None:
     base, dirty, again = tmp_path / "base", tmp_path / "dirty", tmp_path / "again"
     base.write_bytes(next(hde_data.random_blocks(1)) + bytes(MIB + PAGE))
     write_dirty(dirty, base, words, 1)
