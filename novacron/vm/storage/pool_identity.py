@@ -47,7 +47,7 @@ def read_identity(directory: Path) -> str:
         os.stat(directory)
         return ""
     except json.JSONDecodeError as exc:
-        raise NotThePoolError(f"{path} is damaged: line {exc.lineno} is no JSON") from None
+        raise NotThePoolError(f"{path} is damaged: line {exc.lineno} is not valid JSON") from None
     except (ValueError, KeyError, TypeError, AttributeError):
         raise NotThePoolError(f'{path} is damaged: it has no "id" with a UUID') from None
 
