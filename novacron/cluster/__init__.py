@@ -4,4 +4,5 @@
 ``trust``                                  the component that renews certificates and spreads revocations
 ``tokens``, ``checkpointer``               API tokens and audit checkpoints in the shared database
 ``state``, ``fence``                       the state that the nodes agree on, and fencing a host
+``collections``                            typed records in that state, with a copy on every node
 """

@@ -25,7 +25,7 @@ from novacron.cluster.state.store import (
     check_commit,
     check_key,
 )
-from novacron.cluster.state.ways import Tries, Ways
+from novacron.cluster.state.ways import PAUSE, Tries, Ways
 
 UNWATCHED: Final = 10.0
 """Seconds without anybody to watch after which a watch says so."""
@@ -140,6 +140,7 @@ class _ResumingWatch:
                 found, position = await self._watch.next()
             except StateAwayError:
                 await self._close()
+                await trio.sleep(PAUSE)
                 continue
             except StateError:
                 await self._close()

@@ -29,6 +29,7 @@ from novacron.network.session import PeerSession, RequestHandler
 from novacron.security import Security
 
 if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
     from novacron.cluster.state.service import Service
     from novacron.cluster.state.store import StateStore
 
@@ -88,6 +89,24 @@ class State(Announcer, ObservableComponent):
     async def store(self) -> StateStore:
         """The state. The first call may take some 50 ms: what it is made of is imported then."""
         return (await self.service()).store
+
+    async def collections(self) -> Collections:
+        """The typed records of the cluster. This starts the state on a node that knows no other."""
+        return (await self.service()).collections
+
+    async def wait_started(self) -> Service:
+        """The service, once the node has had a peer or something has asked for the state.
+
+        For background work: on a node that knows no other, it waits and starts nothing.
+        """
+        await self._opened.wait()
+        assert self._service is not None
+        return self._service
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether this node has never had a peer or used the state, so that there is nobody to ask."""
+        return not (self._wanted.is_set() or self._data.state.exists() or self._network.sessions())
 
     async def service(self) -> Service:
         """This node's state service."""

@@ -25,6 +25,19 @@ class StateInvalidError(StateError, InvalidError):
     code: ClassVar[str] = "state.invalid"
 
 
+class VoterRequiredError(StateInvalidError):
+    """A node that does not vote tried to change a record that grants access."""
+
+    code: ClassVar[str] = "state.voter_required"
+
+
+def voter_required() -> VoterRequiredError:
+    return VoterRequiredError(
+        "only a voter can change the cluster's tokens and certificates",
+        remedy="run the command on a voter; `novacron cluster status` lists them",
+    )
+
+
 class StateAwayError(StateError, TransientError):
     """Nobody who could answer did: no voter is reached, or the voters have no majority. Nothing was
     changed."""

@@ -81,8 +81,8 @@ class RemoteEngine:
         return Outcome(read_revision(answer["revision"]), None if made is None else tuple(made))
 
     async def watch(self, prefix: str, after: Revision) -> _Watch:
-        # Asked for nothing yet: whether it can begin there is said by the first answer.
-        await self._session()
+        # A node that no longer holds the state must fail here, so that the next one is tried.
+        await self._ask(WATCH, {"prefix": prefix, "after": list(after), "within": 0})
         return _Watch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:

@@ -6,12 +6,14 @@ A watch goes on between two requests: the other end asks from where the last ans
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import trio
 
+from novacron.cluster.collections.collection import VOTERS_ONLY_PREFIX
 from novacron.cluster.state.engine import Engine, EngineWatch, Ticket
-from novacron.cluster.state.errors import StateAwayError, StateInvalidError
+from novacron.cluster.state.errors import StateAwayError, StateInvalidError, voter_required
 from novacron.cluster.state.messages import (
     FULL,
     change_row,
@@ -36,10 +38,14 @@ class StateServer:
     """
     Args:
       engine: What this node keeps the state in; None: it does not.
+      is_voter: Whether the node with that id may change the records that grant access.
     """
 
-    def __init__(self, engine: Callable[[], Engine | None]) -> None:
+    def __init__(
+        self, engine: Callable[[], Engine | None], is_voter: Callable[[str], bool]
+    ) -> None:
         self._engine = engine
+        self._is_voter = is_voter
         self._polls: set[trio.CancelScope] = set()
         self._leaving = False
         self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
@@ -48,7 +54,7 @@ class StateServer:
         return await self._answered(body, self._read)
 
     async def write(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._answered(body, self._write)
+        return await self._answered(body, partial(self._write, session.node_id))
 
     async def watch(self, session: PeerSession, body: bytes) -> bytes:
         async def changes(engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
@@ -88,10 +94,13 @@ class StateServer:
             "more": page.more or kept < len(page.entries),
         }
 
-    async def _write(self, engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
+    async def _write(self, sender: str, engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
         commits = [read_commit(row) for row in asked["commits"]]
         for commit in commits:
             check_commit(commit.expected, commit.changes)
+            grants_access = any(one.key.startswith(VOTERS_ONLY_PREFIX) for one in commit.changes)
+            if grants_access and not self._is_voter(sender):
+                raise voter_required()
         check_key(asked["writer"])
         ticket = Ticket(asked["writer"], str(asked["request"]), read_revision(asked["seen"]))
         outcome = await engine.apply(ticket, commits)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Engine
@@ -96,13 +97,18 @@ class Service:
         self._gossip = GossipStore(node_id, network)
         self.mode = Mode(decided, self._gossip, chosen=settings.mode == "gossip")
         self.store = HybridStore(decided, self._gossip, self.mode)
+        self.collections = Collections(
+            self.store,
+            directory.state / "collections.db",
+            lambda: bool(self.outside) or self.is_voter(node_id),
+        )
         self.keepers = KeeperList(
             directory.state / "keepers.json",
             security.certificates.cluster_hashes()[0],
             network,
             self.about,
         )
-        self.serving = StateServer(self._own_engine)
+        self.serving = StateServer(self._own_engine, self.is_voter)
         self.growth = Growth(node_id, network, self.keepers, self, decided, settings.voters)
         self.handlers: Mapping[str, RequestHandler] = {
             ABOUT: self.keepers.hear,
@@ -151,6 +157,13 @@ class Service:
         votes = keepers is not None and self.node_id in keepers.nodes
         return self._local if votes and self.voter.running else None
 
+    def is_voter(self, node_id: str) -> bool:
+        """Whether that node holds the state: as a voter, or in its file while the cluster has no etcd."""
+        keepers = self.keepers.current
+        if keepers is None:
+            return node_id == self.node_id and self.file is not None
+        return node_id in keepers.nodes
+
     @property
     def founds(self) -> bool:
         """Whether this node's file is the cluster's, and not of a node that knows no other."""
@@ -179,8 +192,10 @@ class Service:
         if self.settings.endpoints:
             self.outside = [EtcdEngine(member) for member in outside_members(self.settings)]
             self.in_cluster.set()
+            await self.collections.open()
             return
         await trio.to_thread.run_sync(self._load)
+        await self.collections.open()
         seating = await trio.to_thread.run_sync(lambda: self.voter.seating)
         if self._has_file():
             embedded = EmbeddedState(self.state_file, self.directory)
@@ -208,6 +223,7 @@ class Service:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._gossip.exchange.run)
             nursery.start_soon(self.mode.run)
+            nursery.start_soon(self.collections.run)
             await (self._begin_outside() if self.outside else self._keep())
 
     async def _keep(self) -> None:
@@ -247,6 +263,7 @@ class Service:
             with trio.CancelScope(shield=True):
                 await unused.close()
             self._decided.forget_revisions()
+            self.collections.reload()
         self.in_cluster.set()
 
     async def _begin_outside(self) -> None:

@@ -33,6 +33,8 @@ FRAME = NetworkSettings().max_frame_bytes
 class _Line:
     """A session with the node that keeps the state, without the network between the two."""
 
+    node_id = "asking"
+
     def __init__(self, serving: StateServer) -> None:
         self._handlers = {READ: serving.read, WRITE: serving.write, WATCH: serving.watch}
 
@@ -46,11 +48,15 @@ class _Line:
         return answer
 
 
+def remote_engine(serving: StateServer) -> RemoteEngine:
+    return RemoteEngine("another", cast(Sessions, _Line(serving)))
+
+
 @asynccontextmanager
-async def asking(engine: Engine) -> AsyncIterator[StateClient]:
+async def asking(engine: Engine, *, voter: bool = True) -> AsyncIterator[StateClient]:
     """A client on a node that asks another one, which has *engine*."""
-    serving = StateServer(lambda: engine)
-    remote = RemoteEngine("another", cast(Sessions, _Line(serving)))
+    serving = StateServer(lambda: engine, lambda node_id: voter)
+    remote = remote_engine(serving)
     yield StateClient(f"test-{uuid.uuid4()}", lambda: [remote])
     await serving.aclose()
 

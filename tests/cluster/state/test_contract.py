@@ -26,7 +26,7 @@ from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.store import StateStore
 from novacron.data_directory import DataDirectory
 from novacron.network.session import PeerSession
-from tests.cluster.state.stores import asking, etcd_store, gossiping
+from tests.cluster.state.stores import asking, etcd_store, gossiping, remote_engine
 from tests.contracts.check_state import CASES, Case
 from tests.network.authority import node_id
 
@@ -96,7 +96,7 @@ ENGINES: dict[str, Opener] = {
 async def test_a_node_that_stops_lets_those_go_who_wait_for_changes(tmp_path: Path) -> None:
     state = EmbeddedState(tmp_path / "state.db", DataDirectory(tmp_path))
     await state.open()
-    serving = StateServer(lambda: state)
+    serving = StateServer(lambda: state, lambda node_id: True)
     revision = (await StateClient("node", lambda: [state]).list("")).revision
     asked = pack({"prefix": "", "after": list(revision), "within": 60})
     answers = []
@@ -113,6 +113,19 @@ async def test_a_node_that_stops_lets_those_go_who_wait_for_changes(tmp_path: Pa
     await wait()
     assert answers[1]["error"] == "state.away"
     await serving.aclose()
+    await state.close()
+
+
+async def test_a_watch_leaves_a_node_that_no_longer_holds_the_state(tmp_path: Path) -> None:
+    state = EmbeddedState(tmp_path / "state.db", DataDirectory(tmp_path))
+    await state.open()
+    former_voter = remote_engine(StateServer(lambda: None, lambda node_id: True))
+    store = StateClient("node", lambda: [former_voter, state])
+    writer = StateClient("writer", lambda: [state])
+    before = (await writer.list("")).revision
+    await writer.put("key", b"value")
+    async with store.watch("key", before) as watch:
+        assert [change.value for change in await watch.next()] == [b"value"]
     await state.close()
 
 

@@ -1,0 +1,78 @@
+"""The file with this node's copy of the collections. All methods block.
+
+SQLite, so that one changed record costs one row however many there are. The copy can always be fetched
+again, so a damaged file is replaced.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sqlite3
+from collections.abc import Mapping
+from pathlib import Path
+
+from novacron.durable import make_directory
+
+logger = logging.getLogger("novacron.state")
+
+
+class LocalCopy:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._connection: sqlite3.Connection | None = None
+
+    def load(self) -> dict[str, bytes]:
+        if not self._path.exists():
+            return {}
+        try:
+            return dict(self._connect().execute("SELECT key, CAST(value AS BLOB) FROM record"))
+        except (sqlite3.Error, OSError) as exc:
+            logger.warning("cannot read the copy of the shared state in %s: %s", self._path, exc)
+            self.close()
+            return {}
+
+    def save(self, changes: Mapping[str, bytes | None]) -> None:
+        """Store all *changes* or none; None deletes. Raises OSError."""
+        try:
+            with self._connect() as connection:
+                for key, value in changes.items():
+                    if value is None:
+                        connection.execute("DELETE FROM record WHERE key = ?", (key,))
+                    else:
+                        connection.execute("REPLACE INTO record VALUES (?, ?)", (key, value))
+        except sqlite3.Error as exc:
+            self.close()
+            raise OSError(str(exc)) from exc
+
+    def replace(self, records: Mapping[str, bytes]) -> None:
+        """Make *records* the whole copy. Raises OSError."""
+        try:
+            stored = dict(self._connect().execute("SELECT key, value FROM record"))
+        except sqlite3.Error as exc:
+            self.close()
+            if exc.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                raise OSError(str(exc)) from exc
+            for suffix in ("", "-wal", "-shm"):
+                Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+            stored = {}
+        keys = stored.keys() | records.keys()
+        self.save({key: records.get(key) for key in keys if stored.get(key) != records.get(key)})
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            with contextlib.suppress(sqlite3.Error):
+                connection.close()
+
+    def _connect(self) -> sqlite3.Connection:
+        if self._connection is None:
+            make_directory(self._path.parent)
+            if not self._path.exists():
+                self._path.touch(0o600)
+            self._connection = sqlite3.connect(self._path, check_same_thread=False)
+            self._connection.execute("PRAGMA journal_mode = WAL")
+            self._connection.execute(
+                "CREATE TABLE IF NOT EXISTS record (key TEXT PRIMARY KEY, value BLOB NOT NULL)"
+            )
+        return self._connection

@@ -1,0 +1,325 @@
+"""Reads and changes the records of collections, and keeps this node's copy of them current.
+
+Display and find things by :meth:`Collections.view`, which needs no quorum and may be stale. Decide by
+:meth:`Collections.commit` or :meth:`Collections.update`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from novacron.cluster.collections.collection import (
+    PREFIX,
+    VOTERS_ONLY_PREFIX,
+    Collection,
+    T,
+    prefix_of,
+)
+from novacron.cluster.collections.local_copy import LocalCopy
+from novacron.cluster.state.errors import (
+    StateAwayError,
+    StateCompactedError,
+    StateError,
+    StateInvalidError,
+    voter_required,
+)
+from novacron.cluster.state.store import WITHIN, Delete, Expect, Put, Revision, StateStore
+
+logger = logging.getLogger("novacron.state")
+
+RETRY_SECONDS: Final = 1.0
+SAVE_DELAY_SECONDS: Final = 0.2
+"""Changes come in bursts, which share one write to disk."""
+CONCURRENT_PUBLICATIONS: Final = 16
+
+
+class Collections:
+    """
+    Args:
+      path: The file of the local copy.
+      is_voter: Whether this node may change the collections that are ``voters_only``.
+    """
+
+    def __init__(self, store: StateStore, path: Path, is_voter: Callable[[], bool]) -> None:
+        self.is_voter = is_voter
+        self.synchronized = trio.Event()
+        """Set once this run has listed the state. Until then the copy is what the last run left."""
+        self._store = store
+        self._copy = LocalCopy(path)
+        self._values: dict[str, bytes] = {}
+        self._position: Revision | None = None
+        self._ahead: dict[str, Revision] = {}
+        """Keys whose value in the copy is newer than the watch, by this node's own commits and reads."""
+        self._views: dict[str, tuple[Collection[Any], dict[str, Any]]] = {}
+        self._subscribers: dict[str, list[Callable[[str], None]]] = {}
+        self._reload_subscribers: list[Callable[[], None]] = []
+        self._unsaved: set[str] = set()
+        self._save_all = False
+        self._save_wanted = trio.Event()
+        self._publications: dict[str, Callable[[], Any]] = {}
+        self._publish_wanted = trio.Event()
+        self._following = trio.CancelScope()
+
+    # --- The local copy ----------------------------------------------------------------------------
+
+    def view(self, collection: Collection[T]) -> Mapping[str, T]:
+        """The records by key, without unreadable ones. It is live: do not iterate across an ``await``."""
+        if collection.prefix not in self._views:
+            self._views[collection.prefix] = collection, {}
+            for key, value in self._values.items():
+                if key.startswith(collection.prefix):
+                    self._update_view(key, value)
+        return self._views[collection.prefix][1]
+
+    def subscribe(self, collection: Collection[Any], changed: Callable[[str], None]) -> None:
+        """Call *changed* with the key of each record that is added, changed or deleted in the view."""
+        self._subscribers.setdefault(collection.prefix, []).append(changed)
+
+    def subscribe_reload(self, reloaded: Callable[[], None]) -> None:
+        """Call *reloaded* after each full listing. The state may have been restored or replaced then, so
+        owners of records publish those that are missing."""
+        self._reload_subscribers.append(reloaded)
+
+    def unsubscribe(self, callback: Callable[..., None]) -> None:
+        for callbacks in (self._reload_subscribers, *self._subscribers.values()):
+            while callback in callbacks:
+                callbacks.remove(callback)
+
+    # --- The state ---------------------------------------------------------------------------------
+
+    async def read(
+        self, collection: Collection[T], key: str, *, within: float = WITHIN
+    ) -> tuple[T | None, Revision | None]:
+        """The current record and its revision, for a commit to expect.
+
+        Raises:
+          StateAwayError: there is no quorum.
+          StateInvalidError: this release cannot read the record.
+        """
+        entry = await self._store.get(collection.prefix + key, within=within)
+        if entry is None:
+            return None, None
+        self._apply_ahead(entry.key, entry.value, entry.revision)
+        try:
+            return collection.decode(entry.value), entry.revision
+        except ValueError as exc:
+            raise StateInvalidError(
+                f"cannot read the record {key} of the cluster's {collection.name}",
+                why="it is damaged, or a newer release wrote it",
+                remedy="upgrade this node",
+            ) from exc
+
+    async def commit(
+        self,
+        expected: Sequence[Expect],
+        changes: Sequence[Put | Delete],
+        *,
+        within: float = WITHIN,
+    ) -> Revision | None:
+        """As :meth:`StateStore.commit`, with any keys. Views show the changes when it returns."""
+        if not self.is_voter() and any(one.key.startswith(VOTERS_ONLY_PREFIX) for one in changes):
+            # The voter would refuse it together with the commits that share its request.
+            raise voter_required()
+        revision = await self._store.commit(expected, changes, within=within)
+        if revision is not None:
+            for change in changes:
+                if change.key.startswith(PREFIX):
+                    value = change.value if isinstance(change, Put) else None
+                    self._apply_ahead(change.key, value, revision)
+        return revision
+
+    async def update(
+        self,
+        collection: Collection[T],
+        key: str,
+        change: Callable[[T | None], T | None],
+        *,
+        within: float = WITHIN,
+    ) -> T | None:
+        """Replace a record by what *change* makes of it, atomically; None is no record.
+
+        *change* is called again after a conflict, and may raise to refuse. Raises StateError.
+        """
+        deadline = trio.current_time() + within
+        while (left := deadline - trio.current_time()) > 0:
+            old, revision = await self.read(collection, key, within=left)
+            new = change(old)
+            if new == old:
+                return new
+            write = collection.delete(key) if new is None else collection.put(key, new)
+            left = deadline - trio.current_time()
+            if await self.commit([collection.expect(key, revision)], [write], within=left):
+                return new
+        raise StateAwayError(
+            f"cannot change the record {key} of the cluster's {collection.name}",
+            why="other nodes keep changing it",
+        )
+
+    def publish(
+        self, collection: Collection[T], key: str, change: Callable[[T | None], T | None]
+    ) -> None:
+        """:meth:`update` in the background, retried until there is a quorum.
+
+        A later call for the same key replaces a pending one. Pending ones end with the process, so
+        publish only what can be derived again in a :meth:`subscribe_reload` callback.
+        """
+        self._publications[collection.prefix + key] = partial(self.update, collection, key, change)
+        self._publish_wanted.set()
+
+    # --- Life --------------------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        self._values = await trio.to_thread.run_sync(self._copy.load)
+
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._save_always)
+                nursery.start_soon(self._publish_always)
+                while True:
+                    with trio.CancelScope() as self._following:
+                        await self._follow()
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._save()
+                await trio.to_thread.run_sync(self._copy.close)
+
+    def reload(self) -> None:
+        """The store leads to another state from now on, whose revisions may be lower."""
+        self._position = None
+        self._ahead.clear()
+        self._following.cancel()
+
+    async def _follow(self) -> None:
+        try:
+            if self._position is None:
+                await self._list()
+            assert self._position is not None
+            async with self._store.watch(PREFIX, self._position) as watch:
+                while True:
+                    changes = await watch.next()
+                    if self._following.cancel_called:
+                        return
+                    for key, value, revision in changes:
+                        if revision >= self._ahead.get(key, revision):
+                            self._apply(key, value)
+                    self._advance(watch.position)
+        except StateCompactedError:
+            self._position = None
+        except StateError as exc:
+            logger.debug("the copy of the shared state is not updated: %s", exc)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def _list(self) -> None:
+        listing = await self._store.list(PREFIX)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._advance(listing.revision)
+        listed = {entry.key: entry.value for entry in listing.entries}
+        for key in (self._values.keys() | listed.keys()) - self._ahead.keys():
+            self._apply(key, listed.get(key))
+        self._save_all = True
+        self._save_wanted.set()
+        self.synchronized.set()
+        for reloaded in list(self._reload_subscribers):
+            _notify(reloaded)
+
+    def _advance(self, position: Revision) -> None:
+        self._position = position
+        self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
+
+    def _apply_ahead(self, key: str, value: bytes | None, revision: Revision) -> None:
+        known = self._ahead.get(key, self._position)
+        if known is None or revision > known:
+            self._ahead[key] = revision
+            self._apply(key, value)
+
+    def _apply(self, key: str, value: bytes | None) -> None:
+        if self._values.get(key) == value:
+            return
+        if value is None:
+            del self._values[key]
+        else:
+            self._values[key] = value
+        self._unsaved.add(key)
+        self._save_wanted.set()
+        prefix = prefix_of(key)
+        if prefix in self._views:
+            self._update_view(key, value)
+        for changed in list(self._subscribers.get(prefix, ())):
+            _notify(partial(changed, key.removeprefix(prefix)))
+
+    def _update_view(self, key: str, value: bytes | None) -> None:
+        collection, records = self._views[prefix_of(key)]
+        name = key.removeprefix(collection.prefix)
+        records.pop(name, None)
+        if value is not None:
+            try:
+                records[name] = collection.decode(value)
+            except ValueError as exc:
+                logger.warning(
+                    "ignoring the unreadable record %s of the shared state: %s", key, exc
+                )
+
+    async def _save_always(self) -> None:
+        while True:
+            await self._save_wanted.wait()
+            await trio.sleep(SAVE_DELAY_SECONDS)
+            self._save_wanted = trio.Event()
+            with trio.CancelScope(shield=True):
+                await self._save()
+
+    async def _save(self) -> None:
+        keys, self._unsaved = self._unsaved, set()
+        everything, self._save_all = self._save_all, False
+        try:
+            if everything:
+                await trio.to_thread.run_sync(self._copy.replace, dict(self._values))
+            elif keys:
+                changes = {key: self._values.get(key) for key in keys}
+                await trio.to_thread.run_sync(self._copy.save, changes)
+        except OSError as exc:
+            # With the next change. A full disk must not stop the node from following the state.
+            self._save_all = True
+            if not everything:
+                logger.warning("cannot save the copy of the shared state: %s", exc)
+
+    async def _publish_always(self) -> None:
+        while True:
+            await self._publish_wanted.wait()
+            self._publish_wanted = trio.Event()
+            pending = list(self._publications)
+            async with trio.open_nursery() as nursery:
+                for _ in range(min(len(pending), CONCURRENT_PUBLICATIONS)):
+                    nursery.start_soon(self._publish_some, pending)
+
+    async def _publish_some(self, pending: list[str]) -> None:
+        while pending:
+            key = pending.pop()
+            update = self._publications[key]
+            try:
+                await update()
+            except StateInvalidError as exc:
+                logger.warning("cannot publish %s: %s", key, exc)
+            except StateError as exc:
+                logger.debug("%s is not published yet: %s", key, exc)
+                pending.insert(0, key)
+                await trio.sleep(RETRY_SECONDS)
+                continue
+            except Exception:
+                logger.exception("cannot publish %s", key)
+            if self._publications[key] is update:
+                del self._publications[key]
+
+
+def _notify(subscriber: Callable[[], None]) -> None:
+    """A subscriber's bug must not stop the copy, which all others depend on."""
+    try:
+        subscriber()
+    except Exception:
+        logger.exception("cannot handle a change of the shared state")
