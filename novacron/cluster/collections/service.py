@@ -87,9 +87,9 @@ class Collections:
         self._reload_subscribers.append(reloaded)
 
     def unsubscribe(self, callback: Callable[..., None]) -> None:
-        for callbacks in (self._reload_subscribers, *self._subscribers.values()):
-            while callback in callbacks:
-                callbacks.remove(callback)
+        self._reload_subscribers = [one for one in self._reload_subscribers if one != callback]
+        for callbacks in self._subscribers.values():
+            callbacks[:] = [one for one in callbacks if one != callback]
 
     # --- The state ---------------------------------------------------------------------------------
 
