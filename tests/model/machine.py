@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from hypothesis import HealthCheck, Phase, Verbosity, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
-    RuleBasedStateMachine,
     initialize,
     invariant,
     rule,
-    run_state_machine_as_test,
 )
 
+from tests.model.examples import RANDOM, StepMachine, run_example
 from tests.model.operations import WEIGHTS
 from tests.model.operations.images import DownloadImage, ImportImage
 from tests.model.operations.operation import Operation
@@ -22,11 +20,9 @@ from tests.model.operations.vms import Create, Delete, Migrate
 from tests.model.steps import Steps
 from tests.model.stories import stories
 
-RULES_PER_EPISODE = 60
 RULES_PER_STORY = 4
 
 Kinds = list[type[Operation]]
-RANDOM = st.randoms(use_true_random=True)
 KIND = st.sampled_from([kind for kind, weight in WEIGHTS.items() for _ in range(weight)])
 _QUEUED = KIND.filter(lambda kind: kind.QUEUES)
 _IN_PLACE = _QUEUED.filter(lambda kind: not issubclass(kind, Delete | Migrate))
@@ -34,30 +30,8 @@ QUEUE = st.lists(_QUEUED, min_size=2, max_size=4) | _QUEUED.map(lambda kind: [ki
 INTERRUPTION = st.sampled_from(["cancel", "cancel", "kill qemu", "force stop", "kill node"])
 
 
-class Ended(BaseException):
-    """Passes through Hypothesis, which would replay and shrink an ordinary failure: that takes hours here,
-    and a kill never hits the same moment twice."""
-
-
-class ClusterMachine(RuleBasedStateMachine):
-    """Rules draw kinds and a source of randomness, and have no preconditions: what Hypothesis draws must
-    not depend on how a race ended."""
-
-    def __init__(self, steps: Steps | None, last_step: int) -> None:
-        super().__init__()
-        self._steps = steps
-        self._last_step = last_step
-        self._rules_done = 0
-
-    def _take(self, step: Callable[..., None], *arguments: object) -> None:
-        if self._steps is None:
-            return
-        if self._steps.done >= self._last_step:
-            raise Ended
-        try:
-            step(self._steps, *arguments)
-        except Exception as exc:
-            raise Ended from exc
+class VmMachine(StepMachine):
+    _rules_done = 0
 
     @initialize(random=RANDOM)
     def populate(self, random: Random) -> None:
@@ -107,26 +81,5 @@ class ClusterMachine(RuleBasedStateMachine):
 
 def run_episode(steps: Steps, episode_seed: int, last_step: int) -> None:
     """One example of the state machine, from an empty cluster to an empty cluster."""
-    # Hypothesis begins with its simplest example, which is the same for every seed: that one is skipped.
-    examples = iter([None, steps])
-
-    @seed(episode_seed)
-    def machine() -> ClusterMachine:
-        return ClusterMachine(next(examples, None), last_step)
-
-    chosen = settings(
-        max_examples=2,
-        stateful_step_count=RULES_PER_EPISODE,
-        phases=[Phase.generate],
-        deadline=None,
-        database=None,
-        derandomize=False,
-        verbosity=Verbosity.quiet,
-        suppress_health_check=list(HealthCheck),
-    )
-    try:
-        run_state_machine_as_test(machine, settings=chosen)
-    except Ended as ended:
-        if ended.__cause__ is not None:
-            raise ended.__cause__ from None
+    run_example(VmMachine, steps, episode_seed, last_step)
     steps.empty_cluster()

@@ -1,7 +1,9 @@
 # A guest in one boot sector. It reads a number from the second sector of its disk and counts on: each number is
-# written there, and printed on the serial console once the disk has confirmed it.
+# written there, and printed on the serial console once the disk has confirmed it. Beside the number it
+# writes its identity, which is new at each boot. If it finds another one there, it prints "!" for "#".
         .code16
         .set    NUMBER, 0x8000
+        .set    WRITER, NUMBER + 4
         .set    READ, 0x0201
         .set    WRITE, 0x0301
 
@@ -12,12 +14,18 @@
         mov     $0x7000, %sp
         mov     $READ, %ax
         call    disk
-count:  incl    NUMBER
+        rdtsc
+        mov     %eax, %esi              # its identity
+        mov     NUMBER, %edi
+        mov     $35, %bp
+count:  inc     %edi
+        mov     %edi, NUMBER
+        mov     %esi, WRITER
         mov     $WRITE, %ax
         call    disk
 
         mov     $0x3f8, %dx             # "#", ten octal digits, a new line
-        mov     $35, %al
+        mov     %bp, %ax
         out     %al, %dx
         mov     NUMBER, %ebx
         rol     $2, %ebx
@@ -35,6 +43,12 @@ digit:  rol     $3, %ebx
         mov     $6, %cx                 # ticks of 55 ms
 rest:   hlt
         loop    rest
+
+        mov     $READ, %ax
+        call    disk
+        cmp     WRITER, %esi
+        je      count
+        mov     $33, %bp
         jmp     count
 
 disk:   mov     $NUMBER, %bx

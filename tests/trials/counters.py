@@ -2,6 +2,7 @@
 
 A guest says a number once its disk has it, and a guest that starts goes on from what the disk has. So a number is
 said twice if a confirmed write was lost, and also if an old copy takes one step after a new one has started.
+A guest also reports it when another one has written its identity to the disk.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class Counters:
         said = defaultdict(list)
         for (machine, name, _), descriptor in self._consoles.items():
             text = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
+            assert not re.search(rb"![0-7]{10}\n", text), f"{machine} on {name} saw another writer"
             said[machine] += [(int(one, 8), name) for one in re.findall(rb"#([0-7]{10})\n", text)]
         return said
 

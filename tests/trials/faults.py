@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import product
 
+from novacron.data_directory import DataDirectory
 from tests.trials.site import Host, Site, boot
 
 
@@ -55,6 +57,33 @@ def pause(site: Site, hosts: list[Host]) -> Iterator[None]:
     yield
     for host in hosts:
         host.signal(signal.SIGCONT, "python", "etcd")
+
+
+@contextmanager
+def clean_stop(site: Site, hosts: list[Host]) -> Iterator[None]:
+    """As for an upgrade. The VMs keep running."""
+    for host in hosts:
+        host.stop()
+    yield
+    boot(hosts)
+
+
+@contextmanager
+def wiped_state(site: Site, hosts: list[Host]) -> Iterator[None]:
+    """The hosts return without ``state/``, as after a restore by the manual."""
+    with power_cut(site, hosts):
+        for host in hosts:
+            shutil.rmtree(DataDirectory(host.data).state)
+        yield
+
+
+@contextmanager
+def restored(site: Site, hosts: list[Host]) -> Iterator[None]:
+    """The hosts return with the data directories of their last :meth:`Host.back_up`."""
+    with power_cut(site, hosts):
+        for host in hosts:
+            host.restore()
+        yield
 
 
 FAULTS = (power_cut, split, pause, mute, crash, deaf)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import tempfile
 import time
@@ -19,6 +20,8 @@ from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
 from novacron.data_directory import DataDirectory
+from novacron.vm.qemu.command_line import CONSOLE_LOG
+from tests.integration.commands import run_here
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, NodeProcess
 from tests.trials.counters import Counters, build_image
@@ -64,9 +67,14 @@ class Host(Machine):
     def machines(self) -> dict[str, Any]:
         return {vm["name"]: vm for vm in self.ask("vms")["vms"]}
 
-    async def next_heartbeat(self) -> None:
-        """Return when its etcd has one."""
-        member = Member(Address(f"unix:{DataDirectory(self.data).state}/etcd/client:1"))
+    def succeeds(self, *arguments: str) -> bool:
+        with self.namespace.entered():
+            return run_here(*self._words(*arguments)).status == 0
+
+    async def next_heartbeat(self, voter: Host | None = None) -> None:
+        """Return when the etcd of *voter*, or its own, has one."""
+        state = DataDirectory((voter or self).data).state
+        member = Member(Address(f"unix:{state}/etcd/client:1"))
         store, key = StateClient("test", lambda: [EtcdEngine(member)]), BEATS + self.id
         async with aclosing(member), store.watch(key, (await store.list(key)).revision) as watch:
             await watch.next()
@@ -82,6 +90,31 @@ class Host(Machine):
         self.signal(signal.SIGKILL, "")
         self.kill()
         end_processes(DataDirectory(self.data))
+
+    def stop(self) -> None:
+        self.process.process.terminate()
+        assert self.process.process.wait(PATIENCE) == 0
+        self.kill()
+
+    @property
+    def _backup(self) -> Path:
+        return self.data.parent / "backups" / self.name
+
+    def back_up(self) -> None:
+        """Copy the data directory of a node that is not running."""
+        shutil.rmtree(self._backup, ignore_errors=True)
+        self._backup.parent.mkdir(exist_ok=True)
+        run(["cp", "-a", "--sparse=always", str(self.data), str(self._backup)])
+        # Restored consoles would repeat the guests' numbers.
+        for console in self._backup.glob(f"vm/run/*/{CONSOLE_LOG}"):
+            console.unlink()
+
+    def wipe(self) -> None:
+        run(["find", str(self.data), "-mindepth", "1", "-delete"])
+
+    def restore(self) -> None:
+        self.wipe()
+        run(["cp", "-a", f"{self._backup}/.", str(self.data)])
 
     @contextmanager
     def disk_full(self) -> Iterator[None]:
@@ -158,16 +191,14 @@ class Site:
         latest, hosts = self.counters.latest(), {host.name: host for host in self.hosts}
         return {name: hosts[latest[id][1]] for name, id in self.machines.items()}
 
-    def until_counting(self, hosts: Collection[Host]) -> None:
-        """Wait until every machine counts on, on one of *hosts*."""
+    def until_counting(self, hosts: Collection[Host], vms: Collection[str] = ()) -> None:
+        """Wait until every VM, or each of *vms*, counts on one of *hosts*."""
+        ids = [self.machines[name] for name in vms or self.machines]
         before, names = self.counters.latest(), [host.name for host in hosts]
 
         def count() -> bool:
             now = self.counters.latest()
-            return all(
-                now.get(id) != before.get(id) and now[id][1] in names
-                for id in self.machines.values()
-            )
+            return all(now.get(id) != before.get(id) and now[id][1] in names for id in ids)
 
         self.until(count, f"all machines to run on {names}", every=0.2)
 

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 import random
+import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 import trio
 
 from tests.lab.privilege import needs_lab
 from tests.sampling import share, soak_only
-from tests.trials.counters import Counters
+from tests.trials.counters import Counters, build_image
 from tests.trials.faults import FAULTS, mute, pause, power_cut, split
-from tests.trials.site import Host, Site, open_site
+from tests.trials.site import PATIENCE, Host, Site, open_site
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
@@ -140,3 +142,22 @@ def test_a_number_that_is_said_twice_is_noticed(tmp_path) -> None:
     with pytest.raises(AssertionError, match="web ran twice"):
         counters.latest()
     counters.close()
+
+
+def test_two_guests_on_one_disk_see_each_other(tmp_path) -> None:
+    disk = f"file={build_image(tmp_path)},format=raw,file.locking=off"
+    counters = Counters(tmp_path)
+    with ExitStack() as stack:
+        stack.callback(counters.close)
+        for node in "ab":
+            # Consoles of different VMs, so that only the identities can give it away.
+            console = tmp_path / node / "vm/run" / node / "console.log"
+            console.parent.mkdir(parents=True)
+            options = ("-nodefaults", "-display", "none", "-serial", f"file:{console}")
+            guest = subprocess.Popen(["qemu-system-x86_64", *options, "-drive", disk])
+            stack.enter_context(guest)
+            stack.callback(guest.kill)
+        with pytest.raises(AssertionError, match="saw another writer"):
+            for _ in range(int(PATIENCE * 10)):
+                counters.latest()
+                time.sleep(0.1)

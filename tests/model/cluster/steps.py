@@ -1,0 +1,194 @@
+"""Faults that befall a cluster of three voters and a spare node, and what must hold during and after each."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
+from random import Random
+
+import trio
+
+from tests.trials import faults
+from tests.trials.site import Host, Site, boot
+
+Fault = Callable[[Site, list[Host]], AbstractContextManager[None]]
+
+HOSTS = 4
+VOTERS = 3
+PROTECTED = ("db", "web")
+UNPROTECTED = "batch"
+"""In the shared pool too, but it waits for its host, or for ``vm recover``."""
+OUTAGES = (*faults.FAULTS, faults.wiped_state, faults.restored)
+TAKEOVER_SECONDS = (8, 14)
+"""After a fault begins: a VM is frozen, and another node is about to start it."""
+
+
+class Steps:
+    def __init__(self, site: Site, only: Collection[str] = ()) -> None:
+        self.site = site
+        self.done = 0
+        self.tally: Counter[str] = Counter()
+        self.failover_seconds: list[float] = []
+        """From the victim's last heartbeat to the guest's first write on another host."""
+        self._weights = {step: n for step, n in WEIGHTS.items() if step in only or not only}
+
+    def populate(self) -> None:
+        site = self.site
+        site.form()
+        first = site.hosts[0]
+        first.run("image", "import", str(site.image), "--kind", "disk", "--pool", "team")
+        site.until_voting(VOTERS)
+        common = ("--pool", "team", "--autostart", "always", "--restart", "always")
+        for name, host in zip((*PROTECTED, UNPROTECTED), site.hosts[::-1], strict=False):
+            policy = "restart" if name in PROTECTED else "wait"
+            site.create(host, name, *common, "--node", host.name, "--on-node-loss", policy)
+        site.until_whole()
+        for host in site.hosts:
+            with faults.clean_stop(site, [host]):
+                host.back_up()
+        self._check_recovered()
+
+    def take_any(self, random: Random) -> None:
+        [step] = random.choices(list(self._weights), list(self._weights.values()))
+        began = time.monotonic()
+        getattr(self, step)(random)
+        self._check_recovered()
+        self.done += 1
+        print(f"    recovered after {time.monotonic() - began:.0f} s", flush=True)
+
+    # --- Steps -------------------------------------------------------------------------------------
+
+    def lose_host(self, random: Random) -> None:
+        """Its protected VMs must run elsewhere."""
+        fault, victim = random.choice(OUTAGES), self._victim(random)
+        moving = self._protected_on(victim)
+        self._announce(fault.__name__, [victim], "until its VMs run elsewhere")
+        trio.run(victim.next_heartbeat, self._voters()[0])
+        began = time.monotonic()
+        with fault(self.site, [victim]):
+            self.site.until_counting(self.site.without([victim]), PROTECTED)
+            if moving and fault in faults.FAULTS:
+                self.failover_seconds.append(time.monotonic() - began)
+
+    def flap(self, random: Random) -> None:
+        """The fault ends early, or just as the others take over. With several victims quorum may be lost."""
+        fault = random.choice(OUTAGES)
+        count = random.choice((1, 1, 2, 3)) if fault in faults.FAULTS else 1
+        victims = list({self._victim(random), *random.sample(self.site.hosts, count - 1)})
+        seconds = random.uniform(*random.choice((TAKEOVER_SECONDS, (0, 4))))
+        self._announce(fault.__name__, victims, f"for {seconds:.1f} s")
+        with fault(self.site, victims):
+            self._watch_guests(seconds)
+
+    def interrupt_task(self, random: Random) -> None:
+        name = random.choice(list(self.site.machines))
+        owner = self.site.places()[name]
+        target = random.choice(self.site.without([owner]))
+        command, victims = random.choice(
+            (
+                (("migrate", name, "--to", target.name), [random.choice((owner, target))]),
+                (("snapshot", name, f"step-{self.done}"), [owner]),
+            )
+        )
+        fault = random.choice((faults.power_cut, faults.split, faults.crash))
+        delay, seconds = random.uniform(0, 0.8), random.uniform(0, TAKEOVER_SECONDS[1])
+        how = f"for {seconds:.1f} s, {delay:.2f} s into vm {' '.join(command)}"
+        self._announce(fault.__name__, victims, how, kind="interrupted task")
+        owner.run("vm", *command, "--no-wait")
+        time.sleep(delay)
+        with fault(self.site, victims):
+            self._watch_guests(seconds)
+
+    def upgrade(self, random: Random) -> None:
+        """No VM may move. The next restore of this host returns to this moment."""
+        victim, before = self._victim(random), self.site.places()
+        seconds = random.choice((0, TAKEOVER_SECONDS[1] + 1))
+        self._announce("clean_stop", [victim], f"for {seconds} s")
+        with faults.clean_stop(self.site, [victim]):
+            victim.back_up()
+            self._watch_guests(seconds)
+        self.site.until_whole()
+        assert self.site.places() == before, "a VM failed over from a node that stopped cleanly"
+
+    def blackout(self, random: Random) -> None:
+        site, late = self.site, self._victim(random)
+        others = site.without([late])
+        self._announce("blackout", [late], "returns last")
+        with faults.power_cut(site, [late]):
+            with faults.power_cut(site, others):
+                pass
+            site.until_counting(others, PROTECTED)
+
+    def reinstall(self, random: Random) -> None:
+        """The data directory is lost. The host joins again under its name."""
+        site, victim = self.site, self._victim(random)
+        voter = random.choice([host for host in self._voters() if host is not victim])
+        stranded = site.places()[UNPROTECTED] is victim
+        self._announce("reinstall", [victim], f"through {voter.name}")
+        with faults.split(site, [victim]):
+            victim.power_off()
+            victim.wipe()
+            site.until_counting(site.without([victim]), PROTECTED)
+            site.until(lambda: voter.succeeds("node", "remove", victim.name), "node remove", 2.0)
+            if stranded:
+                target = random.choice(site.without([victim]))
+                voter.run("vm", "recover", UNPROTECTED, "--on", target.name)
+        victim.join(voter)
+        victim.settings["network.seeds"] = json.dumps([voter.peer])
+        victim.back_up()
+        boot([victim])
+
+    # --- Choices and checks ------------------------------------------------------------------------
+
+    def _victim(self, random: Random) -> Host:
+        """Any host; more often the first, and those that run VMs."""
+        hosts = self.site.hosts
+        return random.choice([hosts[0], *hosts, *self.site.places().values()])
+
+    def _protected_on(self, host: Host) -> list[str]:
+        return [name for name in PROTECTED if self.site.places()[name] is host]
+
+    def _voters(self) -> list[Host]:
+        names = {row["name"] for row in self.site.hosts[0].ask("cluster")["voters"]}
+        return [host for host in self.site.hosts if host.name in names]
+
+    def _announce(self, fault: str, victims: list[Host], how: str, kind: str = "") -> None:
+        self.tally[kind or fault] += 1
+        places = " ".join(f"{name}@{host.name}" for name, host in self.site.places().items())
+        names = ", ".join(sorted(host.name for host in victims))
+        load = os.getloadavg()[0]
+        print(f"{self.done + 1}: {fault} of {names} {how} ({places}; load {load:.1f})", flush=True)
+
+    def _watch_guests(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
+        self.site.until(lambda: time.monotonic() >= end, "the end of the fault", every=0.1)
+
+    def _check_recovered(self) -> None:
+        """Without an operator's help: one copy of each VM runs, and every node shows the same cluster."""
+        site = self.site
+        site.until_whole()
+        site.until_voting(VOTERS)
+
+        def agrees(host: Host) -> bool:
+            nodes = [(row["name"], row["status"]) for row in host.ask("cluster/nodes")["nodes"]]
+            listed = host.ask("cluster/vms")
+            vms = [(row["name"], row["state"]) for row in listed["vms"] + listed["elsewhere"]]
+            return sorted(nodes) == [(one.name, "up") for one in site.hosts] and sorted(vms) == [
+                (name, "running") for name in sorted(site.machines)
+            ]
+
+        site.until(lambda: all(map(agrees, site.hosts)), "all nodes to list the same", every=1.0)
+
+
+WEIGHTS = {
+    "lose_host": 5,
+    "flap": 7,
+    "interrupt_task": 3,
+    "upgrade": 2,
+    "blackout": 1,
+    "reinstall": 1,
+}
