@@ -22,7 +22,7 @@ class NotHereError(ApiError, UnavailableError):
 
 
 class NotSharedError(ApiError, ConflictError):
-    """It takes a database that nodes share, and this node has one of its own."""
+    """It takes the shared state or a shared database, and this node has neither."""
 
     code = "api.not_shared"
 

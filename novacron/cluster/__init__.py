@@ -3,6 +3,7 @@
 ``first_node``, ``join``, ``separation``   commands that found a cluster, enter one, or split off a copy
 ``trust``                                  the component that renews certificates and spreads revocations
 ``tokens``, ``checkpointer``               API tokens and audit checkpoints in the shared database
+``state_tokens``                           API tokens in the shared state
 ``state``, ``fence``                       the state that the nodes agree on, and fencing a host
 ``collections``                            typed records in that state, with a copy on every node
 """

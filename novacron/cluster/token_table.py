@@ -8,13 +8,13 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final
 
+from novacron.cluster.token_lookups import ClusterTokensUnavailableError
 from novacron.database import Database
 from novacron.database.store import (
     DatabaseLimitError,
     DatabaseTransientError,
     DatabaseUnavailableError,
 )
-from novacron.errors import ApiError, UnavailableError
 from novacron.record import Record
 from novacron.security.access.roles import Role
 from novacron.security.access.token_policy import KEEP_DEAD, Token
@@ -27,12 +27,6 @@ QUERY_TIMEOUT: Final = 2.0
 
 
 _COLUMNS = "id, name, role, hash, resources, created, created_by, expires, revoked, former"
-
-
-class ClusterTokensUnavailableError(ApiError, UnavailableError):
-    """A cluster token cannot be checked, or changed, while the database is away."""
-
-    code = "api.cluster_tokens"
 
 
 class TokenRow(Record):

@@ -22,11 +22,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, Protocol
 
 from novacron.cache import Listener, Loader
-from novacron.cluster.token_table import ClusterTokensUnavailableError, TokenTable
+from novacron.cluster.token_lookups import CHECKS, ClusterTokensUnavailableError, LookupLimit
+from novacron.cluster.token_table import TokenTable
 from novacron.database import Database
-from novacron.errors import ApiError, CacheError, ConflictError, RateLimitedError
-from novacron.observe import Counter
-from novacron.rates import Buckets, address_key
+from novacron.errors import ApiError, CacheError, ConflictError
 from novacron.record import Record
 from novacron.security.access import token_policy
 from novacron.security.access.resources import EVERYTHING
@@ -41,28 +40,10 @@ UNKNOWN_SECONDS: Final = 5.0
 being later; the time only bounds what a restored backup would have to wait."""
 UNKNOWN_LIMIT: Final = 4096
 """Such ids that are remembered, here and not in the cache, which a guesser must not fill."""
-LOOKUP_RATE: Final = 20.0
-LOOKUP_BURST: Final = 100
-"""Lookups a second, and at once, for each address: a working client needs one for each token in each
-bound, and one that guesses must not load the database that the cluster works with."""
 REREAD_SECONDS: Final = 1.0
 """How often a token is read again, within the bound, because its secret did not match."""
-LOOKUPS_AT_ONCE: Final = 32
-"""Lookups of this node under way; more are told to come back rather than pile up behind a database
-that is slow."""
 
-_CHECKS = Counter(
-    "novacron_cluster_token_checks_total",
-    "Cluster tokens that were presented, by outcome.",
-    ("outcome",),
-)
 _LOG = logging.getLogger("novacron.api")
-
-
-class LookupsLimitedError(RateLimitedError):
-    """An address presents more tokens that nobody knows than a client would."""
-
-    code = "api.lookups"
 
 
 class TokenConflictError(ApiError, ConflictError):
@@ -121,8 +102,7 @@ class ClusterTokens:
         self._clock = clock
         self._known: OrderedDict[str, _Known] = OrderedDict()
         self._unknown: OrderedDict[str, float] = OrderedDict()
-        self._lookups = Buckets(LOOKUP_RATE, LOOKUP_BURST)
-        self._running = 0
+        self._lookups = LookupLimit("the database", clock)
         if cache is not None:
             cache.watch(self._changed)
 
@@ -149,7 +129,7 @@ class ClusterTokens:
         ):
             # Another node may have given it a new secret, and nobody may be refused for that.
             known = await self._admitted(source, self._read, id)
-        return token_policy.verify(known.token if known else None, secret, self._now(), _CHECKS)
+        return token_policy.verify(known.token if known else None, secret, self._now(), CHECKS)
 
     async def _find(self, id: str, source: str) -> _Known | None:
         known = self._fresh(id)
@@ -170,15 +150,12 @@ class ClusterTokens:
         self, source: str | None, look: Callable[[str], Awaitable[_Known]], id: str
     ) -> _Known | None:
         """Look a token up, within the limits. *source* is None for a token that is known to exist."""
-        self._admit(source)
-        self._running += 1
         try:
-            return await look(id)
+            with self._lookups.admit(source):
+                return await look(id)
         except _UnknownToken:
             _remember(self._unknown, id, self._clock() + UNKNOWN_SECONDS, UNKNOWN_LIMIT)
             return None
-        finally:
-            self._running -= 1
 
     def _fresh(self, id: str) -> _Known | None:
         known = self._known.get(id)
@@ -229,22 +206,6 @@ class ClusterTokens:
         known = _Known(row.token, row.fingerprint, read_at)
         _remember(self._known, id, known, KNOWN_LIMIT)
         return known
-
-    def _admit(self, source: str | None) -> None:
-        wait = 0.0 if source is None else self._lookups.take(address_key(source), self._clock())
-        if wait > 0:
-            raise LookupsLimitedError(
-                "too many cluster tokens from one address",
-                why=f"it may have {LOOKUP_RATE:g} a second looked up, {LOOKUP_BURST} at once",
-                remedy="wait as long as Retry-After says, and use one token for many calls",
-                retry_after=wait,
-            )
-        if self._running >= LOOKUPS_AT_ONCE:
-            raise ClusterTokensUnavailableError(
-                "cannot check the cluster token now",
-                why=f"{LOOKUPS_AT_ONCE} others are being looked up, and the database is slow",
-                remedy="try again in a second, or use one of the node's own tokens",
-            )
 
     # --- Changes --------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from tests.api.stand_ins import IdentityStandIn
 
 class StateStandIn:
     available = True
+    is_standalone = True
 
     async def recover(self, *, others_stay_off: bool) -> Mapping[str, Any]:
         if not others_stay_off:

@@ -13,13 +13,14 @@ import trio.testing
 
 from novacron.cache.errors import CacheUnavailableError
 from novacron.cache.memory import MemoryCache
-from novacron.cluster.token_table import TOKEN_LIMIT, ClusterTokensUnavailableError
-from novacron.cluster.tokens import (
+from novacron.cluster.token_lookups import (
     LOOKUP_BURST,
     LOOKUPS_AT_ONCE,
+    ClusterTokensUnavailableError,
     LookupsLimitedError,
-    TokenConflictError,
 )
+from novacron.cluster.token_table import TOKEN_LIMIT
+from novacron.cluster.tokens import TokenConflictError
 from novacron.log.redaction import mask
 from novacron.security import Principal, Role
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError

@@ -108,7 +108,8 @@ async def test_guessing_tokens_of_the_cluster_is_limited(node: Node, cluster: Cl
         assert answer.headers["retry-after"]
 
 
-async def test_a_node_that_shares_no_database_says_so_and_knows_its_own_alone(node: Node) -> None:
+async def test_a_node_that_shares_nothing_says_so_and_knows_its_own_alone(node: Node) -> None:
+    node.state = None
     async with calling(node, Role.ADMIN) as admin:
         refused = await admin.post(
             "/api/v1/tokens", json={"name": "x", "role": "viewer", "scope": "cluster"}
@@ -135,7 +136,7 @@ async def test_a_token_of_the_cluster_gets_a_new_secret(node: Node, cluster: Clu
 async def test_guesses_that_are_not_looked_up_any_more_are_denials_too(
     node: Node, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster.first, "_lookups", Buckets(0.001, 2))
+    monkeypatch.setattr(cluster.first._lookups, "buckets", Buckets(0.001, 2))
     async with calling(node) as client:
         codes = [
             (

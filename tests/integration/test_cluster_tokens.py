@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from bench.servers.redis import RedisServer
-from novacron.cluster.token_table import ClusterTokensUnavailableError
+from novacron.cluster.token_lookups import ClusterTokensUnavailableError
 from novacron.cluster.tokens import ClusterTokens
 from tests.api.cluster import Shared, postgresql_store, table_of_tokens
 from tests.cache.redis_nodes import Node, introduce, new_prefix

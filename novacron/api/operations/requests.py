@@ -93,7 +93,7 @@ class TokenRequest(Request):
     )
     scope: Literal["node", "cluster"] | None = Field(
         None,
-        description="Who takes it: this node alone, or every node that shares its database. Null for cluster where there is such a database, else node.",
+        description="Who takes it: this node alone, or every node of its cluster. Null for cluster where the nodes share PostgreSQL, else node.",
     )
 
 

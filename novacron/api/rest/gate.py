@@ -42,11 +42,13 @@ from novacron.http.asgi import (
 from novacron.rates import Buckets, address_key
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
+from novacron.security.access.token_policy import STATE_PREFIX
 
 if TYPE_CHECKING:
     from novacron.api.component import Services
     from novacron.api.web.sessions import Sessions
     from novacron.api.websocket.streams import Streams
+    from novacron.cluster.state_tokens import StateTokens
 
 log = logging.getLogger("novacron.api")
 
@@ -104,6 +106,12 @@ class Gate:
         from novacron.api.web.sessions import Sessions
 
         return Sessions(self._services.identity.node_id, self._security.audit)
+
+    @cached_property
+    def _state_tokens(self) -> StateTokens | None:
+        from novacron.cluster.state_tokens import StateTokens
+
+        return None if self._services.state is None else StateTokens(self._services.state)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         call = Call(scope, send)
@@ -214,8 +222,10 @@ class Gate:
             if secret.startswith("ncj_"):
                 return self._authenticate_joining(secret.strip())
             principal = self._security.tokens.authenticate(secret.strip())
-            if principal is None and self._cluster_tokens is not None:
-                principal = await self._cluster_tokens.authenticate(secret.strip(), call.source)
+            if principal is None:
+                in_state = secret.lstrip().startswith(STATE_PREFIX)
+                if shared := self._state_tokens if in_state else self._cluster_tokens:
+                    principal = await shared.authenticate(secret.strip(), call.source)
             if principal is None:
                 raise UnauthenticatedError(
                     "the call cannot be authenticated",

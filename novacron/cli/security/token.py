@@ -42,7 +42,7 @@ def register(subparsers: Subparsers) -> None:
         description="Make, list, rotate and revoke the tokens that let programs and people use the API.\n"
         "Works on the data directory, with or without a running node; a running one takes\n"
         "over the change with the next request. With --cluster a running node is asked, and\n"
-        "the tokens are those that every node sharing its database takes.",
+        "the tokens are those that every node of its cluster takes.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
@@ -179,7 +179,7 @@ def register(subparsers: Subparsers) -> None:
         action.add_argument(
             "--cluster",
             action="store_true",
-            help="tokens of every node that shares the running node's database",
+            help="tokens that every node of the cluster takes; without PostgreSQL, change them on a voter",
         )
         add_address_options(action)
 

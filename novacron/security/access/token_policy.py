@@ -6,6 +6,7 @@ find a token that leaked, and names the store:
 
 ``nct``  a node's own, in a file (:mod:`novacron.security.access.tokens`)
 ``ncc``  the cluster's, in the shared database (:mod:`novacron.cluster.tokens`)
+``ncs``  the cluster's, in the shared state (:mod:`novacron.cluster.state_tokens`)
 ``ncj``  for one node to join, in a file (:mod:`novacron.security.pki.join_tokens`)
 """
 
@@ -28,6 +29,7 @@ from novacron.security.keys.references import register_token
 
 PREFIX = "nct"
 CLUSTER_PREFIX = "ncc"
+STATE_PREFIX = "ncs"
 JOIN_PREFIX = "ncj"
 KEEP_DEAD = 30 * 86400.0
 """Seconds an expired or revoked token stays in the list, so that an operator still finds it."""

@@ -281,6 +281,6 @@ def _existing(tokens: dict[str, T], id: str, verb: str) -> T:
         raise TokenNotFoundError(
             f"cannot {verb} the token {id[:32]!r}",
             why="there is no token with this id",
-            remedy="list them with `novacron token list`",
+            remedy="list them with `novacron token list`; for a cluster token, add --cluster",
         )
     return tokens[id]

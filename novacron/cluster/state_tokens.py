@@ -1,0 +1,256 @@
+"""Cluster tokens in the shared state, for clusters without PostgreSQL.
+
+Every node checks them against its copy of the collection, so they work without a quorum. The price is
+that a node which is cut off accepts a revoked token until it reaches a voter again.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import trio
+from pydantic import Field
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.state.errors import StateError, VoterRequiredError
+from novacron.cluster.token_lookups import (
+    CHECKS,
+    ClusterTokensUnavailableError,
+    LookupLimit,
+    LookupsLimitedError,
+)
+from novacron.security.access import token_policy
+from novacron.security.access.resources import EVERYTHING
+from novacron.security.access.roles import Principal, Role
+from novacron.security.access.token_policy import KEEP_DEAD, STATE_PREFIX, CreatedToken, Token
+from novacron.security.errors import TokenLimitError, TokenNotFoundError
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.component import State
+
+TOKEN_LIMIT: Final = 1000
+"""Usable tokens. Every node holds all of them."""
+LOOKUP_TIMEOUT_SECONDS: Final = 2.0
+"""A call waits this long for the state before it is known whose call it is."""
+PURGED_PER_CREATE: Final = 50
+_SHA256: Final = "^[0-9a-f]{64}$"
+
+
+class FormerSecret(SharedRecord):
+    hash: str = Field(pattern=_SHA256)
+    until: float
+
+
+class TokenRecord(SharedRecord):
+    """A :class:`Token` under its id. Times are seconds since the epoch."""
+
+    name: str
+    role: Role
+    resources: tuple[str, ...]
+    created: float
+    created_by: str
+    hash: str = Field(pattern=_SHA256)
+    expires: float | None
+    revoked: float | None = None
+    former: tuple[FormerSecret, ...] = ()
+
+    def token(self, id: str) -> Token:
+        former = tuple((bytes.fromhex(each.hash), each.until) for each in self.former)
+        times = self.created, self.expires, self.revoked
+        return Token(
+            id, self.name, self.role, bytes.fromhex(self.hash), *times, self.resources, former
+        )
+
+    def with_secret_of(self, token: Token) -> Self:
+        former = tuple(FormerSecret(hash=hash.hex(), until=until) for hash, until in token.former)
+        changes = {"hash": token.hash.hex(), "expires": token.expires, "former": former}
+        return self.model_copy(update=changes)
+
+    @property
+    def ends(self) -> float:
+        """When the token stopped, or will stop, being valid."""
+        return min(self.revoked or math.inf, self.expires or math.inf)
+
+
+API_TOKENS: Final = Collection("api-tokens", TokenRecord, voters_only=True)
+
+
+class StateTokens:
+    """Only :meth:`create` starts the state on a node that knows no other.
+
+    Changes raise VoterRequiredError on a node that does not vote, and StateError without a quorum.
+    """
+
+    def __init__(self, state: State, *, now: Callable[[], float] = time.time) -> None:
+        self._state = state
+        self._now = now
+        self._lookups = LookupLimit("the shared state")
+        self._synchronize_until: float | None = None
+
+    async def authenticate(self, secret: str, source: str) -> Principal | None:
+        """The holder of *secret*; None if the token is unknown, has expired or was revoked.
+
+        Raises:
+          ClusterTokensUnavailableError: the local copy lacks the token, and there is no quorum.
+          LookupsLimitedError: the address *source* has presented too many unknown tokens.
+        """
+        id = token_policy.split_token(secret, STATE_PREFIX)
+        if id is None or not (id.isascii() and id.isalnum()) or self._state.is_standalone:
+            return None
+        collections = await self._collections()
+        record = collections.view(API_TOKENS).get(id)
+        hash = token_policy.hash_token(secret)
+        if record is None or record.token(id).accepts(hash, self._now()) is None:
+            # It may have been created or rotated a moment ago, on another node.
+            try:
+                record = await self._read_through(collections, id, source)
+            except (ClusterTokensUnavailableError, LookupsLimitedError):
+                # A replaced secret must be refused all the same: only a refusal ends its streams.
+                if record is None:
+                    raise
+        return token_policy.verify(
+            record.token(id) if record else None, secret, self._now(), CHECKS
+        )
+
+    async def _collections(self) -> Collections:
+        collections = None
+        with trio.move_on_after(LOOKUP_TIMEOUT_SECONDS):
+            collections = await self._state.collections()
+        if collections is None:
+            raise ClusterTokensUnavailableError(
+                "cannot read the cluster's tokens yet",
+                why="this node has not opened the shared state",
+                remedy="try again in a few seconds, or use one of the node's own tokens",
+            )
+        if not collections.synchronized.is_set():
+            # A node that was down has missed revocations. Without a quorum only the first calls wait.
+            if self._synchronize_until is None:
+                self._synchronize_until = trio.current_time() + LOOKUP_TIMEOUT_SECONDS
+            with trio.move_on_at(self._synchronize_until):
+                await collections.synchronized.wait()
+        return collections
+
+    async def _read_through(
+        self, collections: Collections, id: str, source: str
+    ) -> TokenRecord | None:
+        with self._lookups.admit(source):
+            try:
+                record, _ = await collections.read(API_TOKENS, id, within=LOOKUP_TIMEOUT_SECONDS)
+            except StateError as exc:
+                raise ClusterTokensUnavailableError(
+                    "cannot check the cluster token now",
+                    why=f"this node does not know it, and cannot ask a quorum ({exc.why})",
+                    remedy="try another node, or use one of this node's own tokens",
+                ) from exc
+        return record
+
+    async def list(self) -> list[dict[str, Any]]:
+        """Every token of the local copy, oldest first, those that were revoked lately included."""
+        if self._state.is_standalone:
+            return []
+        records = (await self._collections()).view(API_TOKENS)
+        now = self._now()
+        return [
+            record.token(id).describe(now) | {"created_by": record.created_by}
+            for id, record in sorted(records.items(), key=lambda item: (item[1].created, item[0]))
+        ]
+
+    async def has(self, id: str) -> bool:
+        """Whether the local copy has the token *id*."""
+        return not self._state.is_standalone and id in (await self._collections()).view(API_TOKENS)
+
+    async def create(
+        self,
+        name: str,
+        role: Role | str,
+        ttl: float | None = None,
+        resources: Iterable[str] = EVERYTHING,
+        *,
+        created_by: str,
+    ) -> CreatedToken:
+        """Raises TokenInvalidError and TokenLimitError as for a node's own tokens."""
+        now = self._now()
+        token, created = token_policy.new_token(STATE_PREFIX, name, role, ttl, resources, now)
+        collections = await self._on_voter("create a cluster token")
+        records = collections.view(API_TOKENS)
+        if sum(now < record.ends for record in records.values()) >= TOKEN_LIMIT:
+            raise TokenLimitError(
+                "cannot create a cluster token",
+                why=f"the cluster has {TOKEN_LIMIT} usable ones already",
+                remedy="revoke some with `novacron token revoke --cluster`",
+            )
+        record = TokenRecord(
+            name=token.name,
+            role=token.role,
+            resources=token.resources,
+            created=now,
+            created_by=created_by,
+            hash=token.hash.hex(),
+            expires=token.expires,
+        )
+        dead = [id for id, each in records.items() if each.ends < now - KEEP_DEAD]
+        purged = map(API_TOKENS.delete, dead[:PURGED_PER_CREATE])
+        await collections.commit([], [API_TOKENS.put(token.id, record), *purged])
+        return created
+
+    async def rotate(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
+        """Give a token a new secret; see :func:`token_policy.rotated`."""
+        attempts: list[CreatedToken] = []
+
+        def rotated(record: TokenRecord) -> TokenRecord:
+            token, created = token_policy.rotated(
+                STATE_PREFIX, record.token(id), grace, ttl, self._now()
+            )
+            attempts.append(created)
+            return record.with_secret_of(token)
+
+        await self._change("rotate", id, rotated)
+        return attempts[-1]
+
+    async def revoke(self, id: str) -> None:
+        """Make a token invalid; twice is harmless. Raises TokenNotFoundError if there is none."""
+
+        def revoked(record: TokenRecord) -> TokenRecord:
+            return record.model_copy(update={"revoked": record.revoked or self._now()})
+
+        await self._change("revoke", id, revoked)
+
+    async def _change(
+        self, verb: str, id: str, change: Callable[[TokenRecord], TokenRecord]
+    ) -> None:
+        not_found = TokenNotFoundError(
+            f"cannot {verb} the token {id[:32]!r}",
+            why="neither this node nor the cluster has one with this id",
+            remedy="list them with `novacron token list --cluster`",
+        )
+
+        def changed(record: TokenRecord | None) -> TokenRecord:
+            if record is None:
+                raise not_found
+            return change(record)
+
+        # A voter asks the state: the token may be newer than its copy.
+        if self._state.is_standalone or not (
+            await self.has(id) or (await self._collections()).is_voter()
+        ):
+            raise not_found
+        collections = await self._on_voter(f"{verb} the cluster token {id}")
+        await collections.update(API_TOKENS, id, changed)
+
+    async def _on_voter(self, doing: str) -> Collections:
+        service = await self._state.service()
+        if service.collections.is_voter():
+            return service.collections
+        voters = service.keepers.current
+        names = sorted(map(service.name_of, voters.nodes)) if voters else []
+        raise VoterRequiredError(
+            f"cannot {doing} on this node",
+            why="only a voter can change the cluster's tokens",
+            remedy=f"run the command on a voter: {', '.join(names)}"
+            if names
+            else "this node has not reached a voter yet; see `novacron cluster status`",
+        )
