@@ -24,6 +24,11 @@ class DataDirectory(Record):
         return self.root / "identity.json"
 
     @property
+    def members(self) -> Path:
+        """The other nodes of the cluster and their addresses."""
+        return self.root / "members.json"
+
+    @property
     def boot(self) -> Path:
         """Checkpoints, the undo journal, reports, the last known good configuration."""
         return self.root / "boot"

@@ -6,4 +6,5 @@
 ``state_tokens``                           API tokens in the shared state
 ``state``, ``fence``                       the state that the nodes agree on, and fencing a host
 ``collections``                            typed records in that state, with a copy on every node
+``members``                                the collection of the nodes' names, addresses and removals
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, ClassVar, Final
 
 import trio
@@ -21,6 +22,7 @@ from novacron.component import (
     Phase,
 )
 from novacron.config.schema import NetworkSettings
+from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
 from novacron.errors import NovaCronError
 from novacron.network.authorization import guarded
@@ -29,8 +31,10 @@ from novacron.network.errors import NetworkStoppingError
 from novacron.network.handshakes import Handshakes
 from novacron.network.id_conflicts import IN_USE, Claims, Disputes
 from novacron.network.listener import AcceptLoop
+from novacron.network.member_file import MemberFile
 from novacron.network.members import MEMBERS, Member, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
+from novacron.network.probes import PROBE, answer_probe, witnesses
 from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import Seed
 from novacron.network.session import PeerSession, RequestHandler
@@ -50,6 +54,8 @@ GOODBYE_TIMEOUT: Final = 3.0
 """Seconds for a peer to answer a Goodbye before a session with nothing in flight is dropped: a
 dead peer must not hold up the stop of this node for all of boot.stop.drain."""
 
+PUSH_TIMEOUT_SECONDS: Final = 3.0
+"""For the peers to confirm a removal. Those that take longer, or are down, learn of it later."""
 
 MAX_SERIALS: Final = 4096
 """Nodes whose last certificate is remembered: a data link may outlive their session."""
@@ -71,7 +77,9 @@ class Network(ObservableComponent, Component):
         identity: Identity,
         settings: NetworkSettings,
         node: NodeView,
+        data: DataDirectory | None = None,
     ) -> None:
+        self._data = data
         self._security = security
         self._identity = identity
         self._settings = settings
@@ -88,6 +96,7 @@ class Network(ObservableComponent, Component):
         self._claims: Claims | None = None
         self._handshakes: Handshakes | None = None
         self._members: Members | None = None
+        self._member_file: MemberFile | None = None
         self._accept_loop: AcceptLoop | None = None
         self._contacts: Contacts | None = None
         self._seeds: list[Seed] = []
@@ -116,6 +125,22 @@ class Network(ObservableComponent, Component):
     async def wait_sessions_changed(self) -> None:
         """Return when a session came or went."""
         await self._registry.wait_changed()
+
+    @property
+    def members(self) -> Members:
+        """The nodes of the cluster, once the component has started."""
+        assert self._members is not None
+        return self._members
+
+    @property
+    def has_members(self) -> bool:
+        """Whether this node knows another, also one that is down or known only from before a restart."""
+        return self._members is not None and bool(self._members.all())
+
+    async def wait_for_member(self) -> None:
+        """Return once :attr:`has_members`."""
+        while not self.has_members:
+            await self._registry.wait_changed()
 
     async def reach(self, node: str) -> PeerSession:
         """The session with *node*; where there is none one is made, and goes on as any other does.
@@ -187,6 +212,7 @@ class Network(ObservableComponent, Component):
             if error is not None:
                 del self._last_certificates[node_id]
                 expelled.append((node_id, error))
+                self.members.revoked.add(node_id)
                 for watcher in list(self._watchers):
                     watcher(node_id, error)
         return expelled
@@ -244,18 +270,19 @@ class Network(ObservableComponent, Component):
             self._identity.node_id, self._identity.node_name, local.address, self._port
         )
         self._members = Members(own, self._registry)
+        if self._data is not None:
+            self._member_file = MemberFile(
+                self._data.members, self._members, certificates.cluster_hashes
+            )
+            await self._member_file.load()
+            nursery.start_soon(self._member_file.run)
+        probe = partial(answer_probe, self._registry)
+        self._handlers[PROBE] = guarded(PROBE, probe, self._security.audit)
         heard = guarded(MEMBERS, self._members.hear, self._security.audit)
         self._handlers[MEMBERS] = self._unless_disputed(heard)
         contacts = Contacts(self._members, self._registry, self._handshakes.dial, serve)
         contacts.seeds = self._seeds = [
-            Seed(
-                host,
-                port,
-                seed,
-                dial=contacts.connect,
-                registry=self._registry,
-                warn=self._node.warn,
-            )
+            Seed(host, port, seed, dial=contacts.connect, registry=self._registry)
             for host, port, seed in seeds
         ]
         self._contacts = contacts
@@ -287,6 +314,8 @@ class Network(ObservableComponent, Component):
             self._accept_loop.stop()
             self._accept_loop = None
         self._dialling.cancel()
+        if self._member_file is not None:
+            await self._member_file.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         loop = self._accept_loop
@@ -298,7 +327,8 @@ class Network(ObservableComponent, Component):
                 return Health(
                     HealthState.UNHEALTHY, "the peer listener did not take a connection", details
                 )
-            if self._seeds and all(seed.failed for seed in self._seeds):
+            # Any member serves as well as a seed, which may be gone for good.
+            if self._seeds and all(seed.failed for seed in self._seeds) and not self.sessions():
                 return Health(HealthState.DEGRADED, "no session with any of network.seeds", details)
         if self._claims is not None and (places := self._claims.addresses()):
             return Health(HealthState.DEGRADED, self._claims.sentence(*places), details)
@@ -328,10 +358,22 @@ class Network(ObservableComponent, Component):
             rows.append(_row(member, state, self._members.seen_seconds(node_id)))
         return rows
 
-    def forget(self, node_id: str) -> None:
-        """That node is gone for good, for all nodes. One that is started again is a member again."""
-        if self._members is not None:
-            self._members.remove(node_id)
+    async def witnesses(self, node_id: str) -> list[str]:
+        """Ids of the nodes, this one too, whose ping that node answers. Its dead sessions are closed."""
+        return await witnesses(self._registry, self._identity.node_id, node_id)
+
+    async def remove_member(self, node_id: str) -> bool:
+        """Remove that node here, durably, and on all peers. False: there is a session with it.
+
+        Raises OSError: the removal could not be saved.
+        """
+        if not self.members.remove(node_id):
+            return False
+        if self._member_file is not None:
+            await self._member_file.save()
+        with trio.move_on_after(PUSH_TIMEOUT_SECONDS):
+            await self.members.push()
+        return node_id in self.members.removed
 
     # Sessions --------------------------------------------------------------------------------
 
@@ -364,6 +406,7 @@ class Network(ObservableComponent, Component):
         self._registry.add(session)
         self._disputes.look(session.node_id)
         self._handshakes.shut_out = ""
+        self.members.revoked.discard(session.node_id)
         self._last_certificates.pop(session.node_id, None)
         self._last_certificates[session.node_id] = (session.serial, session.issuer)
         while len(self._last_certificates) > MAX_SERIALS:

@@ -168,6 +168,10 @@ class Contacts:
         if told := self._members.address(node_id):
             addresses.append(told)
         for address in dict.fromkeys(addresses):
+            if (other := self._dialled.get(address, node_id)) != node_id and self._live(other):
+                # Dialling it would replace that session at every attempt to reach a dead member.
+                found = f"{address} is node {other} now"
+                continue
             try:
                 session = await self.connect(*parse_address(address))
             except SelfDialledError:

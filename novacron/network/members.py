@@ -2,6 +2,7 @@
 
 So a node needs a session with one other to know them all, and dials the rest when it has to send.
 A peer's word about a third node is only a hint where to dial; the node there must show its certificate.
+A node stays a member until it is removed, and a removed one is a member again once it shows up.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import logging
 import random
 import time
+from collections.abc import Mapping
 from typing import Any, Final
 
 import trio
@@ -16,6 +18,7 @@ import trio
 from novacron.address import host_of, is_address, join_address
 from novacron.errors import NetworkError
 from novacron.network.errors import NodeIdInUseError
+from novacron.network.probes import has_session, is_alive
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
 from novacron.protocol.codes import ErrorCode, ViolationError
@@ -35,12 +38,13 @@ AT_ONCE: Final = 8
 """Exchanges under way; each holds a list of everybody."""
 REMINDED: Final = 8
 """Peers that are told everything again then: in a large cluster each hears it from somebody."""
-FORGET_AFTER: Final = 7 * 86400.0
-"""Seconds after which a node that nobody has a session with is no member any more."""
+EXPIRED_SECONDS: Final = 7 * 86400 + 1
+"""The age that a removed node is given: releases that do not know the mark forget it by that."""
 IN_USE_FOR: Final = 2.5 * TELL_EVERY
 """Seconds for which it is believed that an id is in use twice, unless it is said again."""
 MOST_MEMBERS: Final = 1024
 MAX_TEXT: Final = 300
+MAX_SINCE: Final = (1 << 53) - 1
 ANSWER_WITHIN: Final = 15.0
 
 
@@ -65,7 +69,12 @@ class Members:
         self._seen_at: dict[str, float] = {}
         self._removed: dict[str, Member] = {}
         """Tombstones of removed nodes: gossip about the same or an earlier start is ignored."""
-        self._version = 0
+        self._removals_to_probe: dict[str, Member] = {}
+        """Removed nodes with which this one still has a session, which may be dead."""
+        self._replaced: set[str] = set()
+        self.revoked: set[str] = set()
+        """Ids whose last certificate was revoked."""
+        self.version = 0
         """Grows with each change of what is known."""
         self._changed: dict[str, int] = {}
         """The version that a member last changed with."""
@@ -81,11 +90,14 @@ class Members:
         async with trio.open_nursery() as nursery:
             while True:
                 self._refresh()
+                self._remove_replaced()
+                while self._removals_to_probe:
+                    nursery.start_soon(self._remove_if_dead, self._removals_to_probe.popitem()[1])
                 now_disputed = frozenset(self._registry.disputed)
                 for node_id in disputed ^ now_disputed:
                     self._change(node_id)
                 disputed = now_disputed
-                version, present = self._version, set(self._registry)
+                version, present = self.version, set(self._registry)
                 self._told = {peer: told for peer, told in self._told.items() if peer in present}
                 for session in present - self._asked:
                     if self._told.get(session, -1) < version:
@@ -93,7 +105,8 @@ class Members:
                 # After the exchange, not before: a new peer is told at once.
                 await trio.sleep(GATHER)
                 with trio.move_on_after(TELL_EVERY) as waiting:
-                    if self._version == version and present == set(self._registry):
+                    unchanged = self.version == version and present == set(self._registry)
+                    if unchanged and not self._removals_to_probe:
                         await self._registry.wait_changed()
                 if waiting.cancelled_caught:
                     for session in random.sample(
@@ -121,6 +134,13 @@ class Members:
         if places and trio.current_time() < until:
             raise NodeIdInUseError(node_id, places)
 
+    def name_of(self, node_id: str) -> str:
+        """Also of this node and of a removed one; the beginning of the id if no name is known."""
+        if node_id == self.own.node_id:
+            return self.own.name
+        member = self._known.get(node_id) or self._removed.get(node_id)
+        return member.name if member is not None and member.name else node_id[:8]
+
     def address(self, node_id: str) -> str:
         member = self._known.get(node_id)
         return member.address if member is not None else ""
@@ -129,33 +149,92 @@ class Members:
         self._refresh()
         return list(self._known.values())
 
+    @property
+    def removed(self) -> Mapping[str, Member]:
+        """The nodes that were removed and have not come back, by id."""
+        return self._removed
+
+    async def wait_changed(self, version: int) -> None:
+        """Return once :attr:`version` is another."""
+        while self.version == version:
+            await self._registry.wait_changed()
+
+    def supersede(self, since: int) -> None:
+        """Make this node's own entry newer than one of *since*, wherever that is stored."""
+        if self.own.since <= since:
+            self.own = self.own._replace(since=min(since + 1, MAX_SINCE))
+            self.version += 1
+            self._registry.wake()
+
+    def learn(self, member: Member, *, removed: bool) -> None:
+        """Take an entry from elsewhere than a peer. A removal applies unless the node is alive."""
+        if removed:
+            self._tombstone(member)
+        else:
+            self._merge(member)
+
     def _refresh(self) -> None:
-        """Add the nodes that have a session, and forget nodes that nobody has seen for long."""
+        """Add the nodes that have a session."""
         now = trio.current_time()
         for session in self._registry.everyone():
-            self._merge(_met(session))
-            if session.node_id in self._known:
-                self._seen_at[session.node_id] = now
-        for node_id, seen_at in list(self._seen_at.items()):
-            if now - seen_at > FORGET_AFTER:
-                del self._known[node_id], self._seen_at[node_id]
-                self._in_use.pop(node_id, None)
-                self._changed.pop(node_id, None)
+            if session.outcome is None:
+                self._merge(_met(session))
+                if session.node_id in self._known:
+                    self._seen_at[session.node_id] = now
 
-    def remove(self, node_id: str) -> None:
-        """Forget that node, and have the others do so."""
+    def remove(self, node_id: str) -> bool:
+        """Remove that node, and have the others do so. False: there is a session with it."""
+        if has_session(self._registry, node_id):
+            return False
         if node_id in self._known:
             self._tombstone(self._known[node_id])
+        return True
+
+    async def push(self) -> None:
+        """Send the changes to all peers now, and wait for their answers."""
+        async with trio.open_nursery() as nursery:
+            for session in self._registry:
+                nursery.start_soon(self._exchange, session)
+
+    def _remove_replaced(self) -> None:
+        """Remove the former identity of a reinstalled host. The name alone does not prove that: hosts may
+        share one."""
+        connected = {
+            member.name.lower(): member
+            # The latest start comes last, and so wins over a session that lingers.
+            for member in (*sorted(self._known.values(), key=lambda one: one.since), self.own)
+            if member.name and (member is self.own or has_session(self._registry, member.node_id))
+        }
+        for old in list(self._known.values()):
+            new = connected.get(old.name.lower())
+            # Once only: two live nodes with one configuration would remove each other for ever.
+            if new is None or new is old or old.node_id in self._replaced:
+                continue
+            if old.node_id in self.revoked or (old.address and old.address == new.address):
+                self._replaced.add(old.node_id)
+                logger.warning(
+                    "%s has the new node id %s: its former id %s is removed from the cluster",
+                    new.name,
+                    new.node_id,
+                    old.node_id,
+                )
+                self._tombstone(old)
+
+    async def _remove_if_dead(self, member: Member) -> None:
+        if not await is_alive(self._registry, member.node_id):
+            self._tombstone(member)
 
     def _tombstone(self, member: Member) -> None:
         """*member* is gone for good, unless it runs or was started since."""
         node_id = member.node_id
         known, removed = self._known.get(node_id), self._removed.get(node_id)
-        if self._registry.find(node_id) is not None:
-            return
         if (known is not None and known.since > member.since) or (
             known is None and removed is not None and removed.since >= member.since
         ):
+            return
+        if has_session(self._registry, node_id):
+            self._removals_to_probe[node_id] = member
+            self._registry.wake()
             return
         self._removed[node_id] = member
         self._known.pop(node_id, None)
@@ -179,63 +258,82 @@ class Members:
         except NetworkError as exc:
             # The peer stops, or its release has no such request: it is known by its session.
             logger.debug("node %s sends no list of members: %s", session.node_id, exc)
+        except trio.Cancelled:
+            self._told.pop(session, None)
+            raise
         finally:
             self._asked.discard(session)
 
     def _news_for(self, session: PeerSession) -> bytes:
         """This node, and what has changed since *session* was told last."""
         known = self._told.get(session, -1)
-        self._told[session] = self._version
-        rows = [{**self.own._asdict(), "seen_seconds": 0}]
-        for node_id, version in self._changed.items():
-            if version <= known or node_id == session.node_id:
-                continue
-            if node_id in self._removed:
-                gone = self._removed[node_id]._asdict()
-                # Releases that do not know the mark forget it by its age.
-                rows.append({**gone, "seen_seconds": int(FORGET_AFTER) + 1, "removed": True})
-                continue
-            here = self._registry.find(node_id) is not None
-            seen = 0 if here else int(self.seen_seconds(node_id))
-            row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
-            if node_id in self._registry.disputed:
-                row["in_use"] = self._registry.places(node_id)
-            rows.append(row)
+        self._told[session] = self.version
+        changed = [
+            node_id
+            for node_id, version in self._changed.items()
+            if version > known and node_id != session.node_id
+        ]
+        rows = [{**self.own._asdict(), "seen_seconds": 0}, *map(self._row, changed)]
         return encode_payload({"members": rows[:MOST_MEMBERS]})
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Every other node and tombstone, for :meth:`merge_row`."""
+        return [self._row(node_id) for node_id in self._changed]
+
+    def _row(self, node_id: str) -> dict[str, Any]:
+        if (gone := self._removed.get(node_id)) is not None:
+            return {**gone._asdict(), "seen_seconds": EXPIRED_SECONDS, "removed": True}
+        here = self._registry.find(node_id) is not None
+        seen = 0 if here else min(int(self.seen_seconds(node_id)), MAX_SINCE)
+        row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
+        if node_id in self._registry.disputed:
+            row["in_use"] = self._registry.places(node_id)
+        return row
 
     def _take(self, session: PeerSession, body: bytes) -> None:
         now = trio.current_time()
         for row in _rows(body):
-            member = Member(row["node_id"], row["name"], row["address"], row["since"])
-            if member.node_id == self.own.node_id:
-                continue
-            if row.get("removed") is True:
-                self._tombstone(member)
-                continue
-            if member.node_id == session.node_id:
-                member = member._replace(address=_reachable(member.address, session))
-            elif member.address.startswith(":"):
-                member = member._replace(address="")
-            self._merge(member)
-            if isinstance(places := row.get("in_use"), str) and places:
-                self._in_use[member.node_id] = (places[:MAX_TEXT], now + IN_USE_FOR)
-            if member.node_id in self._known:
-                seen_at = now - row["seen_seconds"]
-                self._seen_at[member.node_id] = max(
-                    seen_at, self._seen_at.get(member.node_id, seen_at)
-                )
+            first_hand = row["node_id"] == session.node_id
+            if first_hand:
+                row["address"] = _reachable(row["address"], session)
+            self.merge_row(row, first_hand=first_hand)
+            places = row.get("in_use")
+            if isinstance(places, str) and places and row["node_id"] in self._known:
+                self._in_use[row["node_id"]] = (places[:MAX_TEXT], now + IN_USE_FOR)
 
-    def _merge(self, member: Member) -> None:
-        """A later start replaces the entry. For the same start only empty fields are filled in: two nodes that
-        reach a third in different ways would otherwise correct each other for ever."""
+    def merge_row(self, row: Mapping[str, Any], *, first_hand: bool = False) -> None:
+        """Take a row that passes :func:`is_member_row`; *first_hand*: from the node that it describes."""
+        address = "" if row["address"].startswith(":") else row["address"]
+        member = Member(row["node_id"], row["name"], address, row["since"])
+        if member.node_id == self.own.node_id:
+            return
+        if row.get("removed") is True:
+            self._tombstone(member)
+            return
+        self._merge(member, first_hand=first_hand)
+        if member.node_id in self._known:
+            seen_at = trio.current_time() - row["seen_seconds"]
+            self._seen_at[member.node_id] = max(seen_at, self._seen_at[member.node_id])
+
+    def _merge(self, member: Member, *, first_hand: bool = False) -> None:
+        """A later start, or the node's own word, replaces the entry. Hearsay about the same start only fills
+        in empty fields: two nodes that reach a third in different ways would correct each other for ever."""
         known = self._known.get(member.node_id)
         if (gone := self._removed.get(member.node_id)) is not None:
-            if member.since <= gone.since and self._registry.find(member.node_id) is None:
+            if member.since <= gone.since and not has_session(self._registry, member.node_id):
+                return
+            if len(self._known) >= MOST_MEMBERS:
                 return
             del self._removed[member.node_id]
         if known is None:
             if len(self._known) >= MOST_MEMBERS:
                 return
+            # It was alive at its start; the caller may know of a later time.
+            self._seen_at[member.node_id] = trio.current_time() - max(0, time.time() - member.since)
+        elif first_hand:
+            member = member._replace(
+                address=member.address or known.address, since=max(member.since, known.since)
+            )
         elif member.since <= known.since:
             member = known._replace(
                 name=known.name or member.name, address=known.address or member.address
@@ -248,8 +346,8 @@ class Members:
 
     def _change(self, node_id: str) -> None:
         if node_id in self._known or node_id in self._removed:
-            self._version += 1
-            self._changed[node_id] = self._version
+            self.version += 1
+            self._changed[node_id] = self.version
             self._registry.wake()
 
 
@@ -274,12 +372,12 @@ def _rows(body: bytes) -> list[dict[str, Any]]:
     """Fields that a later version adds are left out. Raises ViolationError."""
     fields = decode_payload(body)
     rows = fields.get("members") if isinstance(fields, dict) else None
-    if not isinstance(rows, list) or len(rows) > MOST_MEMBERS or not all(map(_is_member, rows)):
+    if not isinstance(rows, list) or len(rows) > MOST_MEMBERS or not all(map(is_member_row, rows)):
         raise ViolationError(ErrorCode.MESSAGE, "the peer's list of members cannot be read")
     return rows
 
 
-def _is_member(row: object) -> bool:
+def is_member_row(row: object) -> bool:
     return (
         isinstance(row, dict)
         and all(
@@ -287,7 +385,7 @@ def _is_member(row: object) -> bool:
             for key in ("node_id", "name", "address")
         )
         and all(
-            type(row.get(key)) is int and 0 <= row[key] < 1 << 53
+            type(row.get(key)) is int and 0 <= row[key] <= MAX_SINCE
             for key in ("since", "seen_seconds")
         )
     )

@@ -56,7 +56,6 @@ class Seed:
         *,
         dial: Dial,
         registry: SessionRegistry,
-        warn: Callable[[str], None],
         random: Callable[[], float] = random,
     ) -> None:
         self.name = name
@@ -69,7 +68,6 @@ class Seed:
         self._port = port
         self._dial = dial
         self._registry = registry
-        self._warn = warn
         self._backoff = Backoff(SEED_RETRY, random)
         self._next_attempt: float | None = None
 
@@ -92,9 +90,8 @@ class Seed:
                 session = await self._dial(self._host, self._port)
             except SelfDialledError:
                 self.state = SeedState.SELF
-                self._warn(
-                    f"network.seeds names this node itself ({self.name}); that seed is left out"
-                )
+                # No warning: all nodes may share one list of seeds.
+                logger.info("the seed %s is this node itself, and is skipped", self.name)
                 return
             except NovaCronError as exc:
                 self._failed(exc)

@@ -204,7 +204,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._mode,
             self.opened,
             self._state,
-            self._company,
+            self._network.wait_for_member,
         )
         self._gossip, self._follow_renames = swarm.gossip, swarm.follow_renames
         self.host, self.neighbours = swarm.host, swarm.neighbours
@@ -223,10 +223,6 @@ class Orchestration(Announcer, ObservableComponent):
             self._state,
         )
         return parts
-
-    async def _company(self) -> None:
-        while not self._network.sessions():
-            await self._network.wait_sessions_changed()
 
     def _mode(self) -> str:
         environment = self._environment
@@ -256,9 +252,16 @@ class Orchestration(Announcer, ObservableComponent):
         machine. Machines need nothing but this host: they do not wait for a server that others share."""
         self._ready.set()
 
+    async def drain(self) -> None:
+        """Extend the lease of the fail-over VMs now. The network drains next, and a node that is no voter
+        reaches the shared state only through its sessions."""
+        if self._parts is not None:
+            await self.failover.leave()
+
     async def shutdown(self) -> None:
         """Machines run on: the next run of the node finds them."""
         if self._parts is not None:
+            # A restart of this component, or a failed boot, has no drain.
             await self.failover.leave()
             await self._parts.close()
             await self._parts.usage.save()

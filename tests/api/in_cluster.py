@@ -54,8 +54,12 @@ class NetworkStandIn:
         rows = [own | {"state": "this node"}, other | {"state": "connected"}]
         return [row for row in rows if row["node_id"] not in self.forgotten]
 
-    def forget(self, node_id: str) -> None:
+    async def witnesses(self, node_id: str) -> list[str]:
+        return []
+
+    async def remove_member(self, node_id: str) -> bool:
         self.forgotten.append(node_id)
+        return True
 
 
 class HostStandIn:

@@ -103,5 +103,5 @@ def test_who_removes_a_node_is_told_what_is_left_to_do(
 ) -> None:
     rest.by_path["/api/v1/cluster/nodes/c"] = (200, {"node_id": "c0", "name": "c", "vms": ["db"]})
     out = run("node", "remove", "c", *at(node))[1]
-    assert out.startswith("c is forgotten, with its virtual machines db\n")
+    assert out.startswith("c is removed\nVMs that have not failed over: db\n")
     assert "novacron certificate revoke c0" in out

@@ -119,6 +119,9 @@ class Certificates:
             context.num_tickets = 0
         return context
 
+    def cluster_hashes(self) -> tuple[str, ...]:
+        return (str(self.authority.path),)
+
     def server_context(self) -> ssl.SSLContext:
         return self._server
 

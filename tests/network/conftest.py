@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
 import trio
 
 from novacron.config.schema import NetworkSettings
+from novacron.data_directory import DataDirectory
 from novacron.network.component import Network
 from tests.network.authority import Authority, Certificates, Identity, Security, node_id
 
@@ -72,7 +74,9 @@ class View:
 class Node:
     """A network component and what surrounds it."""
 
-    def __init__(self, number: int, certificates: Certificates, **settings: Any) -> None:
+    def __init__(
+        self, number: int, certificates: Certificates, data: Path | None = None, **settings: Any
+    ) -> None:
         self.id = node_id(number)
         self.view = View(f"boot-{number}")
         settings.setdefault("port", 0)
@@ -82,6 +86,7 @@ class Node:
             cast(Any, Identity(self.id)),
             NetworkSettings(**settings),
             cast(Any, self.view),
+            DataDirectory(data) if data else None,
         )
 
     @property

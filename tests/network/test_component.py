@@ -270,9 +270,7 @@ async def test_a_seed_that_is_this_node_is_noticed_however_it_is_spelled(
             await node.start(nursery)
             await until(lambda: node.seed["state"] == "self")
             await node.wait_sessions(0)
-            assert node.view.warnings == [
-                f"network.seeds names this node itself ({spelling}:{port}); that seed is left out"
-            ]
+            assert not node.view.warnings, "all nodes may share one list of seeds"
             nursery.cancel_scope.cancel()
 
 

@@ -36,7 +36,6 @@ class Bench:
     def __init__(self, lifetimes: Sequence[float | Exception]) -> None:
         self.answers = list(lifetimes)
         self.dialled: list[float] = []
-        self.warnings: list[str] = []
         self.registry = SessionRegistry()
         self.nursery: trio.Nursery | None = None
         self.seed = Seed(
@@ -45,7 +44,6 @@ class Bench:
             "host:7401",
             dial=self.dial,
             registry=self.registry,
-            warn=self.warnings.append,
             random=lambda: 0.5,  # the middle: no jitter
         )
 
@@ -133,7 +131,6 @@ async def test_a_seed_that_is_this_node_is_dialled_once(
     assert await bench.run(1000) == [0]
     assert bench.seed.statistics()["state"] == "self"
     assert not bench.seed.failed
-    assert "network.seeds names this node itself (host:7401)" in bench.warnings[0]
 
 
 async def test_the_same_failure_is_a_warning_once(

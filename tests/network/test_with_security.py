@@ -46,8 +46,7 @@ async def test_a_node_on_its_own_authority_knows_itself(tmp_path: Path, reserved
                 1, tmp_path / "a", {}, port=reserved_port, seeds=(f"localhost:{reserved_port}",)
             )
             await node.start(nursery)
-            await until(lambda: node.view.warnings)
-            assert "network.seeds names this node itself" in node.view.warnings[0]
+            await until(lambda: node.network.statistics()["seeds"][0]["state"] == "self")
             health = await node.network.health_check(HealthDepth.DEEP)
             assert health.state is HealthState.HEALTHY
             await node.stop()

@@ -37,6 +37,7 @@ async def test_a_node_whose_disk_is_full_waits_for_space_to_read_its_machines(sm
             remove_handler=lambda method: None,
             nodes=list,
             sessions=list,
+            wait_for_member=trio.sleep_forever,
         ),
         None,
     )

@@ -40,6 +40,7 @@ class SharingNode:
         store = StateClient(name, lambda: [] if self.cut else engines)
         service = SimpleNamespace(store=store, outside=engines, in_cluster=trio.Event())
         service.in_cluster.set()
+        service.network = SimpleNamespace(members=SimpleNamespace(removed={}))
         self.service = service
         self.host.state = SimpleNamespace(service=self._serve(service))
 

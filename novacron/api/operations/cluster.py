@@ -97,38 +97,22 @@ class Cluster(Group):
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}", answer="RemovedNode")
     async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
-        """Have all nodes forget one that is gone for good. One that any of them sees is refused. Its machines that
-        are to survive it start on others."""
+        """Remove a node that is gone for good, on all nodes. One that answers any of them is refused; finding
+        that out may take some seconds. Its fail-over VMs restart on other nodes, and a spare node takes its
+        vote. If it starts again with a valid certificate, it rejoins."""
         # Here: no boot needs it.
-        from novacron.vm.errors import VmConflictError
+        from novacron.orchestration.hosts.removal import remove_node
 
-        neighbours = self._orchestration.neighbours
-        node = neighbours.find(request.node)
-        everybody = {one.node.id: one for one in await neighbours.look()}
-        seen_by = [
-            one.node.name
-            for one in everybody.values()
-            if one.host is not None and one.state == "answers" and node.id in one.host.sees
-        ]
-        if node.id == neighbours.own.id:
-            why = "it is the node that was asked"
-        elif everybody[node.id].state != "silent":
-            why = "it answers"
-        elif seen_by:
-            why = f"{', '.join(seen_by)} can see it"
-        else:
-            network = self._services.network
-            assert network is not None
-            await self._orchestration.failover.give_up(node.id)
-            network.forget(node.id)
-            caller.target = f"node:{node.id}"
-            machines = sorted(vm["name"] for vm in everybody[node.id].machines)
-            return {"node_id": node.id, "name": node.name, "vms": machines}
-        raise VmConflictError(
-            f"{node.name} is not gone",
-            why=why,
-            remedy=f"`novacron node drain {node.name}`, stop it, and remove it then",
+        orchestration, network = self._orchestration, self._services.network
+        assert network is not None
+        node = orchestration.neighbours.find(request.node)
+        caller.target = f"node:{node.id}"
+        own_vms = {vm["id"] for vm in orchestration.machines.list()}
+        left = await remove_node(
+            node, network, orchestration.neighbours, orchestration.failover.give_up
         )
+        vms = sorted(vm["name"] for vm in left if vm["id"] not in own_vms)
+        return {"node_id": node.id, "name": node.name, "vms": vms}
 
 
 def _elsewhere(here: set[str], neighbours: Iterable[Neighbour]) -> list[JsonObject]:

@@ -115,9 +115,9 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "remove",
         remove_node,
-        "forget a node that is gone for good",
-        "Have all nodes forget one that will never come back, and what is known of its machines. One that\n"
-        "somebody still sees is refused: drain and stop it first.",
+        "remove a node that is gone for good",
+        "Remove a node from the cluster, on all nodes. Its fail-over VMs restart elsewhere, and a spare node\n"
+        "takes its vote. A node that still answers is refused: drain and stop it first.",
         [("novacron node remove node-c", "after its host has burnt")],
     )
     remove.add_argument("node", metavar="NODE", help="its name or id")
@@ -143,10 +143,10 @@ def _name(args: argparse.Namespace) -> str:
 
 def remove_node(args: argparse.Namespace) -> int:
     answer = client_for(args).delete(f"cluster/nodes/{part(args.node)}")
-    lost = f", with its virtual machines {cell(answer['vms'])}" if answer["vms"] else ""
+    left = f"VMs that have not failed over: {cell(answer['vms'])}\n" if answer["vms"] else ""
     text = (
-        f"{cell(answer['name'])} is forgotten{lost}\n"
-        "Its certificate is still valid. On the node that has the authority's key: "
+        f"{cell(answer['name'])} is removed\n{left}"
+        "It rejoins if it starts again. To prevent that: "
         f"novacron certificate revoke {cell(answer['node_id'])}"
     )
     return print_answer(args, answer, text)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from novacron.cluster.fence.core import EVERY, TERM, Standstill, Term, lost
@@ -82,9 +82,20 @@ class Heart:
 
 
 class Lookout:
-    """Knows which nodes have stopped, by their counters."""
+    """Knows which nodes have stopped, by their counters.
 
-    def __init__(self, store: StateStore, node: str, now: Callable[[], float] = boot_time) -> None:
+    Args:
+      removed: Ids of the nodes that were removed from the cluster.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        node: str,
+        now: Callable[[], float] = boot_time,
+        removed: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        self._removed = removed
         self._store = store
         self._key = BEATS + node
         self._now = now
@@ -110,6 +121,8 @@ class Lookout:
         """Ids of the nodes that can be fenced without a person's word."""
         # Those before were lost one after the other, and count no more.
         fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
+        # Nor does a removed one once its lease is over, or it would make the next loss look like two.
+        fenced |= self._silent() & {BEATS + node for node in self._removed()}
         nodes = (self._beats.keys() | {self._key}) - fenced
         found = lost(self._silent() & nodes, self._quiet() & nodes, nodes) | fenced
         return frozenset(key.removeprefix(BEATS) for key in found)

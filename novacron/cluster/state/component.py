@@ -106,7 +106,7 @@ class State(Announcer, ObservableComponent):
     @property
     def is_standalone(self) -> bool:
         """Whether this node has never had a peer or used the state, so that there is nobody to ask."""
-        return not (self._wanted.is_set() or self._data.state.exists() or self._network.sessions())
+        return not (self._wanted.is_set() or self._data.state.exists() or self._network.has_members)
 
     async def service(self) -> Service:
         """This node's state service."""
@@ -149,8 +149,7 @@ class State(Announcer, ObservableComponent):
         await service.run()
 
     async def _wait_company(self) -> None:
-        while not self._network.sessions():
-            await self._network.wait_sessions_changed()
+        await self._network.wait_for_member()
         self._wanted.set()
 
     def _make(self) -> Service:

@@ -10,6 +10,7 @@ from typing import Any, Final
 import trio
 
 from novacron.cluster.collections.service import Collections
+from novacron.cluster.members import MemberSync
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Engine
@@ -102,6 +103,7 @@ class Service:
             directory.state / "collections.db",
             lambda: bool(self.outside) or self.is_voter(node_id),
         )
+        self.members = MemberSync(network, self.collections)
         self.keepers = KeeperList(
             directory.state / "keepers.json",
             security.certificates.cluster_hashes()[0],
@@ -224,6 +226,7 @@ class Service:
             nursery.start_soon(self._gossip.exchange.run)
             nursery.start_soon(self.mode.run)
             nursery.start_soon(self.collections.run)
+            nursery.start_soon(self.members.run)
             await (self._begin_outside() if self.outside else self._keep())
 
     async def _keep(self) -> None:

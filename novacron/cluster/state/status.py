@@ -42,8 +42,12 @@ async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
     elif keepers.engine == "embedded":
         why = "the state lies in a file of one node"
     else:
-        why = f"etcd keeps the state on {len(keepers.nodes)} of {len(rows)} nodes"
+        why = f"etcd keeps the state on {len(names.keys() & keepers.nodes)} of {len(rows)} nodes"
     seated = [*keepers.nodes, *keepers.copies]
+    for node in seated:
+        if node in service.network.members.removed:
+            names[node] = service.network.members.name_of(node)
+            why += f"; {names[node]} was removed, and its place goes to the next spare node"
     others = [row["node_id"] for row in rows if row["node_id"] not in seated]
     said = await _survey(service, [*seated, *others[:MOST_OTHERS]])
     seats = [

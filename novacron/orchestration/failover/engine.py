@@ -7,7 +7,7 @@ the launcher stops it at the end of that term, also when nobody here is left to 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
 
@@ -39,7 +39,8 @@ SURVEY: Final = 10.0
 """Seconds between two looks at who owns what while no node is lost."""
 RETRY: Final = 0.5
 """Seconds after a heartbeat without an answer."""
-FAREWELL: Final = 2.0
+FAREWELL_SECONDS: Final = 4.0
+"""Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
 
 
 class Failover:
@@ -47,6 +48,7 @@ class Failover:
     Args:
       node: This one's id.
       why_not: Why the cluster cannot do without a node now; empty: it can.
+      removed: Ids of the nodes that were removed from the cluster.
     """
 
     def __init__(
@@ -56,6 +58,7 @@ class Failover:
         hosted: Hosted,
         why_not: Callable[[], str],
         now: Callable[[], float] = boot_time,
+        removed: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._store = store
         self._node = node
@@ -63,7 +66,7 @@ class Failover:
         self.why_not = why_not
         self._now = now
         self._heart = Heart(store, node, self._fenced, now)
-        self.lookout = Lookout(store, node, now)
+        self.lookout = Lookout(store, node, now, removed)
         self._owners = Owners(store, node, OWNER)
         self._owned: dict[str, Revision] = {}
         """The machines that this node may run during its term, with their fencing tokens."""
@@ -81,6 +84,7 @@ class Failover:
         """Why this node cannot have a machine that could be taken."""
         self._pulse = trio.Lock()
         self._has_left = False
+        self._farewell_ended = False
         self._turn = trio.Lock()
         """Held while changing which machines this node owns."""
         self._watching = trio.Lock()
@@ -252,22 +256,29 @@ class Failover:
                 await trio.sleep(RETRY / 5)
 
     async def leave(self) -> None:
-        """The node stops, and is to be back soon: its machines run on meanwhile."""
-        if not self.holds() or not self._owned:
+        """The node stops, and is to be back soon: its VMs run on meanwhile. Harmless when repeated."""
+        if self._farewell_ended or not self.holds() or not self._owned:
             return
         self._has_left = True
-        with trio.move_on_after(FAREWELL) as scope:
-            try:
-                async with self._pulse:
-                    await self._heart.beat(AWAY)
-                if not self._doubt:
+        failure = "no quorum answered"
+        with trio.move_on_after(FAREWELL_SECONDS):
+            while failure:
+                try:
+                    async with self._pulse:
+                        await self._heart.beat(AWAY)
+                    if self._doubt:
+                        failure = "they may have taken its VMs already"
+                        break
                     await self._watch()
-                    log.info("machines here are left alone by other nodes for %g s", AWAY)
-                    return
-            except NovaCronError as exc:
-                log.warning("other nodes were not told that this one will be back: %s", exc)
-        if scope.cancelled_caught:
-            log.warning("other nodes were not told that this one will be back")
+                    failure = ""
+                except NovaCronError as exc:
+                    failure = str(exc)
+                    await trio.sleep(RETRY)
+        self._farewell_ended = True
+        if failure:
+            log.warning("other nodes were not told that this one will be back: %s", failure)
+        else:
+            log.info("machines here are left alone by other nodes for %g s", AWAY)
 
     # --- Machines of this node -----------------------------------------------------------------------
 
@@ -394,6 +405,8 @@ class Failover:
         await self.lookout.look()
         lost = self.lookout.lost() - {self._node}
         self._hosted.noticed(lost, self.lookout.doubtful())
+        if self._has_left:
+            return
         if not self.holds() or (not lost and self._now() - self._surveyed < SURVEY):
             return
         async with self._turn:

@@ -80,7 +80,13 @@ class FailoverService:
             # An empty file of this node would say that no other node runs its fail-over VMs.
             await service.in_cluster.wait()
         node = self._neighbours.own.id
-        engine = Failover(service.store, node, self._hosted, lambda: why_not(service))
+        engine = Failover(
+            service.store,
+            node,
+            self._hosted,
+            lambda: why_not(service),
+            removed=lambda: service.network.members.removed,
+        )
         self._fence.connect(engine)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)

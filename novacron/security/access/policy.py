@@ -131,6 +131,8 @@ RULES: dict[str, Rule] = {
     # Which nodes each of the two knows; and that its id is in use by another one as well.
     "peers.members": Rule(None, node=True),
     "peers.in_use": Rule(None, node=True),
+    # Whether a third node answers a ping, before it is removed.
+    "peers.probe": Rule(None, node=True),
     # The state that nodes share. What an operator asked for is on record at the node that was asked; what
     # nodes write themselves, heartbeats among it, is too much for a log. Who keeps it is a change.
     "state.about": Rule(None, node=True),

@@ -24,13 +24,14 @@ class Node:
         self.name = name
         self.store = StateClient(name, lambda: [state])
         self.fences = 0
+        self.removed: set[str] = set()
         self.runs_when_fenced: bool | None = None
 
         def now() -> float:
             return clock[0] + ahead
 
         self.heart = Heart(self.store, name, self._fenced, now)
-        self.lookout = Lookout(self.store, name, now)
+        self.lookout = Lookout(self.store, name, now, lambda: self.removed)
         self.owners = Owners(self.store, name, "owner/")
         self.now = now
 
@@ -153,3 +154,16 @@ async def test_a_heartbeat_without_an_answer_ends_nothing(cluster: Cluster) -> N
     await a.heart.beat()
     assert a.heart.term.left(0.0) == before + EVERY
     assert a.fences == 0
+
+
+async def test_a_removed_node_does_not_put_the_next_loss_in_doubt(tmp_path: Path) -> None:
+    async with opened(tmp_path) as state:
+        cluster = Cluster(state)
+        cluster.nodes.append(Node("reinstalled", state, cluster.clock, 0.0))
+        a, b, c, reinstalled = cluster.nodes
+        await cluster.pass_time(2 * EVERY, a, b, c, reinstalled)
+        a.removed.add("c")
+        assert await a.lookout.fence("c", sure=True) is None, "its lease is not over"
+        await cluster.pass_time(2 * TERM, a, reinstalled)
+        assert reinstalled.lookout.doubtful() == {"b", "c"}
+        assert a.lookout.lost() == {"b", "c"}

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from novacron.cluster.state.voters.core import (
     EVEN_FOR,
+    REMOVED_KEPT_SECONDS,
     REPLACED_AFTER,
     Node,
     Seat,
@@ -28,13 +29,14 @@ class Cluster:
         self.why_not: dict[str, str] = {}
         self.seats: dict[str, tuple[bool, bool]] = {}
         """Node to whether it is a learner, and was started."""
+        self.removed: set[str] = set()
         self.wanted = wanted
         self.even_for = 0.0
         self.steps: list[tuple[str, str]] = []
 
     def seats_now(self) -> list[Seat]:
         return [
-            Seat(node, learner, started, self.nodes.get(node, 1e9))
+            Seat(node, learner, started, self.nodes.get(node, 1e9), removed=node in self.removed)
             for node, (learner, started) in self.seats.items()
         ]
 
@@ -124,6 +126,21 @@ def test_a_voter_that_stays_away_is_replaced_where_somebody_can() -> None:
     cluster.nodes["d"] = 0.0
     cluster.settle()
     assert cluster.voters == ["a", "c", "d"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "away", "voters"),
+    [("abcd", 1.0, "acd"), ("abc", 1.0, "abc"), ("abc", REMOVED_KEPT_SECONDS, "a")],
+)
+def test_a_removed_voter_is_replaced_at_once_and_else_stays_until_its_vms_have_failed_over(
+    nodes: str, away: float, voters: str
+) -> None:
+    cluster = Cluster(nodes)
+    cluster.settle()
+    cluster.nodes["b"] = away
+    cluster.removed.add("b")
+    cluster.settle()
+    assert cluster.voters == list(voters)
 
 
 def test_five_vote_if_asked_for_and_fewer_again() -> None:

@@ -92,8 +92,8 @@ class ClusterNodes(Answer):
 
 
 class RemovedNode(Answer):
-    """A node that is forgotten."""
+    """A node that was removed from the cluster."""
 
     node_id: str
     name: str
-    vms: list[str] = Field(description="Names of the machines that it had when it answered last.")
+    vms: list[str] = Field(description="Names of its VMs that no other node has taken over so far.")

@@ -14,6 +14,9 @@ from novacron.record import Record
 
 REPLACED_AFTER: Final = 600.0
 """Seconds that a voter is away before another node takes its place."""
+REMOVED_KEPT_SECONDS: Final = 900.0
+"""How long one of three voters keeps its place after `node remove`, if no node can take it. Fail-over needs
+three voters, and the removed node's VMs cannot restart before its lease ends, up to ten minutes later."""
 EVEN_FOR: Final = 60.0
 """Seconds that the number of voters may be even, where the next one does not come."""
 
@@ -41,6 +44,8 @@ class Seat(Record):
     """Seconds since it served; 0: it does."""
     gone: bool = False
     """Its node is no part of the cluster any more, or has lost what it had stored."""
+    removed: bool = False
+    """Its node was removed from the cluster, and does not answer."""
 
     @property
     def up(self) -> bool:
@@ -120,6 +125,10 @@ def _removal(
             continue
         if seat.gone:
             return Step("remove", seat.node, "it left the cluster, or lost what it had stored")
+        if seat.removed and (
+            spare or seat.learner or len(voters) != 3 or seat.away >= REMOVED_KEPT_SECONDS
+        ):
+            return Step("remove", seat.node, "it was removed from the cluster")
         if seat.away >= REPLACED_AFTER and (seat.learner or (spare and len(voters) > 1)):
             return Step("remove", seat.node, f"it has been away for {seat.away:.0f} s")
         if seat.learner and seat.away and len(voters) % 2 == 0 and even_for >= EVEN_FOR:

@@ -163,8 +163,7 @@ class Growth:
     def _told(self, step: Step) -> str:
         if step.kind == "none":
             return step.why
-        names = {row["node_id"]: row["name"] for row in self._network.nodes()}
-        name = names.get(step.node) or step.node[:8]
+        name = self._network.members.name_of(step.node)
         return f"{_COMING[step.kind].format(name)}: {step.why}"
 
     # --- What is known -----------------------------------------------------------------------------
@@ -232,7 +231,8 @@ class Growth:
             away = 0.0 if about is not None else self._away(node)
         else:
             away = 0.0 if about and about.state == "serves" else self._away(f"{node}/etcd")
-        return Seat(node, row.learner, started or bool(row.name), away, gone)
+        removed = about is None and node in self._network.members.removed
+        return Seat(node, row.learner, started or bool(row.name), away, gone, removed)
 
     def _even_for(self, seats: list[Seat]) -> float:
         voters = sum(not seat.learner for seat in seats)

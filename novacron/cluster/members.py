@@ -1,0 +1,106 @@
+"""The collection ``members``: each node's name and address, and which nodes were removed.
+
+The network layer (:mod:`novacron.network.members`) knows the same by gossip, also without a quorum. Each
+side feeds the other, and both prefer the later start of a node, so they converge in any order. To list
+the nodes, ask the network: it also knows those whose records are not published yet.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from pydantic import Field
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.network.members import MAX_SINCE, MAX_TEXT, Member
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+    from novacron.network import Network
+
+logger = logging.getLogger("novacron.state")
+
+
+class MemberRecord(SharedRecord):
+    """Stored under the node's id. See :class:`novacron.network.members.Member`."""
+
+    name: str = Field(max_length=MAX_TEXT)
+    address: str = Field(max_length=MAX_TEXT)
+    since: int = Field(ge=0, le=MAX_SINCE)
+    removed: bool = False
+
+
+MEMBERS: Final = Collection("members", MemberRecord)
+
+
+def merged(member: Member, removed: bool, stored: MemberRecord | None) -> MemberRecord:
+    """The later start wins. For the same start, empty fields are filled in and a removal wins."""
+    # A node that listens on every address knows only its port; a voter fills in the host that it sees.
+    address = "" if member.address.startswith(":") else member.address
+    local = MemberRecord(name=member.name, address=address, since=member.since, removed=removed)
+    if stored is None:
+        return local
+    if local.since != stored.since:
+        return (
+            stored.model_copy(update=local.model_dump()) if local.since > stored.since else stored
+        )
+    return stored.model_copy(
+        update={
+            "name": stored.name or local.name,
+            "address": stored.address or local.address,
+            "removed": stored.removed or removed,
+        }
+    )
+
+
+class MemberSync:
+    """Keeps the collection and the network's members equal."""
+
+    def __init__(self, network: Network, collections: Collections) -> None:
+        self._network = network
+        self._collections = collections
+        self._has_superseded = False
+
+    async def run(self) -> None:
+        self._collections.subscribe(MEMBERS, self._feed_network)
+        self._collections.subscribe_reload(self._publish)
+        for node_id in list(self._collections.view(MEMBERS)):
+            self._feed_network(node_id)
+        while True:
+            version = self._network.members.version
+            if self._collections.synchronized.is_set():
+                self._publish()
+            await self._network.members.wait_changed(version)
+
+    def _feed_network(self, node_id: str) -> None:
+        members = self._network.members
+        record = self._collections.view(MEMBERS).get(node_id)
+        if record is None or len(node_id) > MAX_TEXT:
+            return
+        if node_id != members.own.node_id:
+            member = Member(node_id, record.name, record.address, record.since)
+            members.learn(member, removed=record.removed)
+        elif record.removed and record.since >= members.own.since:
+            logger.warning("this node was removed from the cluster while it ran, and rejoins")
+            members.supersede(record.since)
+        elif record.since > members.own.since and not self._has_superseded:
+            # The clock was set back. Only once: two nodes under one id would outbid each other for ever.
+            self._has_superseded = True
+            members.supersede(record.since)
+
+    def _publish(self) -> None:
+        members = self._network.members
+        others = members.all()
+        if not others and not members.removed:
+            return
+        known = [(members.own, False), *((member, True) for member in members.removed.values())]
+        if self._collections.is_voter():
+            # For nodes that are down, or of a release without this collection.
+            known += [(member, False) for member in others if member.since]
+        records = self._collections.view(MEMBERS)
+        for member, removed in known:
+            stored = records.get(member.node_id)
+            if merged(member, removed, stored) != stored:
+                self._collections.publish(MEMBERS, member.node_id, partial(merged, member, removed))

@@ -1,0 +1,97 @@
+"""The file in which a node keeps the members across restarts, so that it depends on no seed and no quorum."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from novacron.durable import write_durably
+from novacron.network.members import MAX_SINCE, Members, is_member_row
+
+logger = logging.getLogger("novacron.network")
+
+FORMAT: Final = 1
+SAVE_INTERVAL_SECONDS: Final = 1.0
+"""At least, between two writes: a cluster that starts has many changes at once."""
+
+
+class MemberFile:
+    """
+    Args:
+      cluster_hashes: Identify this node's cluster. The file of a cluster that it has left is ignored.
+    """
+
+    def __init__(
+        self, path: Path, members: Members, cluster_hashes: Callable[[], Sequence[str]]
+    ) -> None:
+        self._path = path
+        self._members = members
+        self._cluster_hashes = cluster_hashes
+        self._saved_version = members.version
+        self._saving = trio.Lock()
+        self._failure = ""
+
+    async def load(self) -> None:
+        """A damaged file is ignored: the peers and the shared state have the same members."""
+        if not self._path.exists():
+            return
+        try:
+            stored = json.loads(await trio.to_thread.run_sync(self._path.read_bytes))
+            if stored["cluster"] not in self._cluster_hashes():
+                return
+            since, rows = int(stored["since"]), stored["members"]
+            age_seconds = max(0, int(time.time() - stored["saved_at"]))
+            if not all(map(is_member_row, rows)) or not 0 <= since <= MAX_SINCE:
+                raise ValueError("a member is invalid")
+        except (OSError, ValueError, KeyError, TypeError, OverflowError) as exc:
+            logger.warning("cannot read the cluster's members from %s: %r", self._path, exc)
+            return
+        # After a power cut the clock may be behind, and the peers would prefer the last run's address.
+        self._members.supersede(since)
+        for row in rows:
+            self._members.merge_row(row | {"seen_seconds": row["seen_seconds"] + age_seconds})
+
+    async def run(self) -> None:
+        while True:
+            version = self._members.version
+            await self._try_save()
+            await trio.sleep(SAVE_INTERVAL_SECONDS if version else 0)
+            await self._members.wait_changed(version)
+
+    async def close(self) -> None:
+        """Save when each member was seen last, which is not worth a write while the node runs."""
+        if self._members.version:
+            self._saved_version = -1
+            await self._try_save()
+
+    async def _try_save(self) -> None:
+        """A failure is logged, and the next change tries again."""
+        try:
+            await self.save()
+            self._failure = ""
+        except OSError as exc:
+            if exc.strerror != self._failure:
+                logger.warning("cannot save the cluster's members in %s: %s", self._path, exc)
+            self._failure = exc.strerror or ""
+
+    async def save(self) -> None:
+        """Return once the members are on disk as they are now. Raises OSError."""
+        async with self._saving:
+            version = self._members.version
+            if version == self._saved_version:
+                return
+            stored: dict[str, Any] = {
+                "format": FORMAT,
+                "cluster": self._cluster_hashes()[0],
+                "saved_at": int(time.time()),
+                "since": self._members.own.since,
+                "members": self._members.rows(),
+            }
+            await trio.to_thread.run_sync(write_durably, self._path, json.dumps(stored).encode())
+            self._saved_version = version

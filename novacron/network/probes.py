@@ -1,0 +1,74 @@
+"""Finds out whether a node is alive. A host that loses power closes no session, so a session proves nothing."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import trio
+
+from novacron.errors import NetworkError
+from novacron.network.registry import SessionRegistry
+from novacron.network.session import PeerSession
+from novacron.protocol.codes import ErrorCode, ViolationError
+from novacron.protocol.frames import decode_payload, encode_payload
+
+logger = logging.getLogger("novacron.network")
+
+PROBE: Final = "peers.probe"
+"""Has a peer ping a third node: a map with ``node_id``, answered by a map with ``alive``."""
+PING_TIMEOUT_SECONDS: Final = 5.0
+ANSWER_TIMEOUT_SECONDS: Final = PING_TIMEOUT_SECONDS + 3.0
+
+
+async def is_alive(registry: SessionRegistry, node_id: str) -> bool:
+    """Whether that node answers a ping. Sessions on which it does not are closed."""
+
+    async def ping(session: PeerSession) -> None:
+        if not await session.lives(PING_TIMEOUT_SECONDS):
+            session.abort()
+
+    async with trio.open_nursery() as nursery:
+        for session in registry.holders(node_id):
+            nursery.start_soon(ping, session)
+    return has_session(registry, node_id)
+
+
+def has_session(registry: SessionRegistry, node_id: str) -> bool:
+    """A session that has ended stays in the registry for a moment, and does not count."""
+    return any(session.outcome is None for session in registry.holders(node_id))
+
+
+async def answer_probe(registry: SessionRegistry, session: PeerSession, body: bytes) -> bytes:
+    """Handler of :data:`PROBE`. Raises ViolationError."""
+    fields = decode_payload(body)
+    node_id = fields.get("node_id") if isinstance(fields, dict) else None
+    if not isinstance(node_id, str):
+        raise ViolationError(ErrorCode.MESSAGE, "the peer does not say which node to probe")
+    return encode_payload({"alive": await is_alive(registry, node_id)})
+
+
+async def witnesses(registry: SessionRegistry, own_id: str, node_id: str) -> list[str]:
+    """Ids of the nodes, among this one and its peers, whose ping *node_id* answers."""
+    found = []
+
+    async def ask(session: PeerSession) -> None:
+        body = encode_payload({"node_id": node_id})
+        try:
+            answer = decode_payload(
+                await session.request(PROBE, body, within=ANSWER_TIMEOUT_SECONDS)
+            )
+        except NetworkError as exc:
+            # It is down as well, or its release has no such request.
+            logger.debug("node %s does not probe node %s: %s", session.node_id, node_id, exc)
+            return
+        if isinstance(answer, dict) and answer.get("alive") is True:
+            found.append(session.node_id)
+
+    async with trio.open_nursery() as nursery:
+        for session in registry:
+            if session.node_id != node_id:
+                nursery.start_soon(ask, session)
+        if await is_alive(registry, node_id):
+            found.append(own_id)
+    return found
