@@ -244,7 +244,9 @@ class Contacts:
     def _live(self, node_id: str) -> PeerSession | None:
         """The node's session, unless it is about to end and takes no requests."""
         session = self._registry.find(node_id)
-        return session if session is not None and session.machine.state is State.OPEN else None
+        if session is None or session.outcome is not None:
+            return None
+        return session if session.machine.state is State.OPEN else None
 
 
 def parse_address(text: str, key: str = "") -> tuple[str, int]:

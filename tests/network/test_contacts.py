@@ -51,6 +51,7 @@ class FakeSession:
     """As much of a session as contacts see of it."""
 
     def __init__(self, node_id: str, advertised: str = "") -> None:
+        self.outcome = None
         self.node_id = node_id
         self.peer = _Party(advertised)
         self.machine = _Machine()

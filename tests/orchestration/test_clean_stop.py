@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
 import trio
 
 from novacron.boot.stop import drain
@@ -17,6 +18,7 @@ from tests.network.conftest import until
 from tests.orchestration.failover_world import World
 
 
+@pytest.mark.slow
 async def test_the_farewell_of_a_node_that_is_no_voter_arrives(tmp_path):
     async with state_nodes(tmp_path, 2, voters=1) as (voter, node):
         await node.service.in_cluster.wait()
