@@ -161,6 +161,10 @@ def known_names(typed: list[str], path: str, member: str) -> list[str]:
             with suppress(NodeLacksError):
                 answer = client.get("cluster/vms?fresh=false", deadline=_DEADLINE)
                 return [str(one[member]) for one in answer["vms"] + answer["elsewhere"]]
+        if path == "images" and not client.node:
+            with suppress(NovaCronError):
+                answer = client.get("cluster/images", deadline=_DEADLINE)
+                return [str(one["reference"]) for one in answer["images"]]
         answer = client.get(path, deadline=_DEADLINE)
         return [str(one[member]) for one in answer[path]]
     except (NovaCronError, argparse.ArgumentError, OSError, ValueError, KeyError, TypeError):

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.hosts.forwarder import Forwarder
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
+    from novacron.orchestration.images.service import ClusterImages
     from novacron.orchestration.metrics.usage import Usage
     from novacron.orchestration.migration.source import MigrationSource
     from novacron.orchestration.parts import Parts
@@ -79,6 +80,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     machines: Machines
     images: Images
+    cluster_images: ClusterImages
     trash: Trash
     pool_service: PoolService
     tasks: Tasks
@@ -166,6 +168,8 @@ class Orchestration(Announcer, ObservableComponent):
                 self._node.warn(str(problem))
                 log.warning("%s", problem)
             nursery.start_soon(self.failover.run)
+            publish_images = partial(self.cluster_images.run, self._state)
+            nursery.start_soon(keep_running, "publish images", publish_images)
             await parts.agent.run(nursery, self.failover.before_task)
             rebalance = partial(self.rebalancer.run, self._settings.rebalance_after)
             for doing, loop in (
@@ -210,6 +214,7 @@ class Orchestration(Announcer, ObservableComponent):
         self.host, self.neighbours = swarm.host, swarm.neighbours
         self.forwarder, self.scheduler = swarm.forwarder, swarm.scheduler
         self.replicas = swarm.replicas
+        self.cluster_images = swarm.cluster_images
         self.rebalancer, self.drains = swarm.rebalancer, swarm.drains
         self.failover = swarm.failover
         self.doctor = Doctor(
@@ -306,7 +311,9 @@ class Orchestration(Announcer, ObservableComponent):
     async def pools(self) -> JsonObject:
         """Where images and disks lie, and how much room there is."""
         assert self._parts is not None
-        return {"pools": await self.pool_service.views()}
+        views = await self.pool_service.views()
+        nodes_of = self.cluster_images.pool_nodes
+        return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 
     async def capacity(self) -> JsonObject:
         """This host's capacity, the part that machines use, and its QEMU."""

@@ -16,6 +16,8 @@ from novacron.ml.component import Ml
 from novacron.orchestration.containment import contained, keep_running
 from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence
+from novacron.orchestration.images.catalog import ImageCatalog
+from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.metrics.troubles import TroubleMetrics
 from novacron.orchestration.metrics.usage import Usage
 from novacron.orchestration.migration.destination import MigrationDestination
@@ -164,7 +166,11 @@ class Parts:
             self.snapshots,
         )
         self.exports = Exports(self.inventory, self.pools, self.tasks, self.layers)
-        self.imports = Imports(self.inventory, self.pools, self.power, self.admission, self.tasks)
+        self.image_catalog = ImageCatalog(self.inventory, self.pools, peers)
+        image_names = ClusterImageNames(self.inventory, self.image_catalog)
+        self.imports = Imports(
+            self.inventory, self.pools, self.power, self.admission, self.tasks, image_names
+        )
         self.machines: Machines = Machines(
             self.inventory,
             self.pools,
@@ -190,6 +196,7 @@ class Parts:
             self._other_image_users,
             self.hypervisor,
             self.power,
+            image_names,
         )
         self.pool_service = PoolService(
             self.pools,

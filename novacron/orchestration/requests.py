@@ -24,6 +24,10 @@ Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
 Reference = Annotated[str, Field(**REFERENCE_LIMITS)]
 """A name, an id, or the first four or more characters of an id."""
+ImageReference = Annotated[
+    str, Field(min_length=1, max_length=400, pattern=r"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$")
+]
+"""The same, a SHA-256, or NAME@NODE where nodes have different images of that name."""
 
 
 class Request(BaseModel):
@@ -102,7 +106,7 @@ class CreateVm(_NewSettings):
     name: Name = Field(
         description="Its name and the guest's host name: letters, digits, - and dots."
     )
-    image: Reference | None = Field(
+    image: ImageReference | None = Field(
         None, description="Disk image that its first disk is cloned from."
     )
     disk_bytes: Bytes | None = Field(
@@ -110,13 +114,13 @@ class CreateVm(_NewSettings):
         description="Size of its first disk, in bytes. Null: that of the image; without one, no disk.",
     )
     pool: Reference = Field("local", description="Storage pool for its disks.")
-    kernel: Reference | None = Field(
+    kernel: ImageReference | None = Field(
         None, description="Image of the kind boot: a kernel to start directly."
     )
-    initrd: Reference | None = Field(
+    initrd: ImageReference | None = Field(
         None, description="Image of the kind boot: the kernel's initial file system."
     )
-    iso: Reference | None = Field(
+    iso: ImageReference | None = Field(
         None, description="Image of the kind iso: a medium to install from."
     )
     display: Literal["none", "vnc"] | None = _automatic("display", "with an iso")  # type: ignore[assignment]
@@ -353,6 +357,12 @@ class ListImages(Request):
 class OfImage(Request):
     image: Reference = Field(
         description="The image's name or id, or the first characters of its id."
+    )
+
+
+class OfClusterImage(Request):
+    image: ImageReference = Field(
+        description="The image's name, id or SHA-256; NAME@NODE if the name is ambiguous."
     )
 
 

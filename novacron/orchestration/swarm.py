@@ -14,6 +14,8 @@ from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.images.service import ClusterImages
+from novacron.orchestration.images.uses import ImageUses
 from novacron.orchestration.parts import Parts
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.replica_store import ReplicaStore
@@ -69,8 +71,19 @@ class Swarm:
         )
         self.neighbours = Neighbours(own, peers, self._report)
         self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks, parts.trash)
+        parts.image_catalog.join(self.neighbours)
+        self.cluster_images = ClusterImages(
+            parts.inventory,
+            parts.pools,
+            parts.events,
+            parts.images,
+            parts.image_catalog,
+            ImageUses(parts.inventory, parts.trash_store, parts.replica_index, parts.image_catalog),
+            self.forwarder,
+            peers,
+        )
         fetcher = ImageFetcher(
-            parts.inventory, parts.pools, parts.images, parts.tasks, self.neighbours, peers
+            parts.inventory, parts.pools, parts.images, parts.tasks, self.cluster_images, peers
         )
         self.scheduler = Scheduler(
             parts.inventory,

@@ -366,6 +366,26 @@ class TrashStandIn:
         return SimpleNamespace(id=TASK_ID)
 
 
+class ClusterImagesStandIn:
+    def __init__(self, images: ImagesStandIn) -> None:
+        self._images = images
+        self.survey = self.deletion = self
+
+    async def view(self, reference: str, principal: Any) -> dict[str, Any]:
+        image = self._images.view(reference)
+        copies = [{"id": image["id"], "pool": "local", "shared": False, "nodes": ["one"]}]
+        return image | {"reference": reference, "nodes": ["one"], "copies": copies, "uses": []}
+
+    async def list_all(self, wanted: Any, principal: Any) -> dict[str, Any]:
+        images = self._images.list(wanted)
+        return {"images": [await self.view(image["name"], principal) for image in images]}
+
+    async def delete_here(self, reference: str, principal: Any) -> dict[str, Any]:
+        return {"deleted": self._images.view(reference)["id"]}
+
+    delete_everywhere = delete_here
+
+
 class ImagesStandIn:
     def __init__(self, told: list[tuple[Any, ...]]) -> None:
         self._told = told
@@ -379,9 +399,6 @@ class ImagesStandIn:
         if reference != "debian-12":
             raise VmNotFoundError(f"there is no image {reference}")
         return image_view()
-
-    async def delete(self, reference: str) -> dict[str, Any]:
-        return {"deleted": self.view(reference)["id"]}
 
     async def fetch(self, wanted: Any, caller: str) -> Any:
         self._told.append(("fetch", wanted, caller))
@@ -436,6 +453,7 @@ class OrchestrationStandIn(InCluster):
         self.replicas = ReplicasStandIn()
         self.trash = TrashStandIn()
         self.images = ImagesStandIn(self.told)
+        self.cluster_images = ClusterImagesStandIn(self.images)
         self.tasks = TasksStandIn()
         self.events = Events()
         self.usage = Usage(None, None)

@@ -34,8 +34,41 @@ class Images(Group):
 
     @operation("image.delete", "DELETE /images/{image}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfImage) -> JsonObject:
-        """Delete an image. One that a machine stands on is refused."""
-        return await self._orchestration.images.delete(request.image)
+        """Delete this node's copy of an image, unless it is in use. A copy in a shared pool is also that of the
+        other nodes."""
+        deletion = self._orchestration.cluster_images.deletion
+        return await deletion.delete_here(request.image, caller.principal)
+
+    @operation(
+        "cluster.image.list", "GET /cluster/images", action="image.read", answer="ClusterImageList"
+    )
+    async def all_in_cluster(self, caller: Caller, request: requests.ListImages) -> JsonObject:
+        """The images of all nodes, also of those that are down, with their copies and uses."""
+        return await self._orchestration.cluster_images.survey.list_all(request, caller.principal)
+
+    @operation(
+        "cluster.image.read",
+        "GET /cluster/images/{image}",
+        action="image.read",
+        answer="ClusterImage",
+    )
+    async def view_in_cluster(self, caller: Caller, request: requests.OfClusterImage) -> JsonObject:
+        """One image of the cluster."""
+        return await self._orchestration.cluster_images.survey.view(request.image, caller.principal)
+
+    @operation(
+        "cluster.image.delete",
+        "DELETE /cluster/images/{image}",
+        action="image.delete",
+        answer="Deleted",
+    )
+    async def delete_in_cluster(
+        self, caller: Caller, request: requests.OfClusterImage
+    ) -> JsonObject:
+        """Delete all copies of an image, unless it is in use on any node. A node that is down deletes its copy
+        when it returns."""
+        deletion = self._orchestration.cluster_images.deletion
+        return await deletion.delete_everywhere(request.image, caller.principal)
 
     @operation("pool.list", "GET /pools", action="vm.read", answer="PoolList")
     async def pools(self, caller: Caller, request: Nothing) -> JsonObject:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path, PurePath
 from typing import Any
@@ -18,7 +18,7 @@ from novacron.cli.actions import (
     add_task_options,
     part,
 )
-from novacron.cli.client import client_for
+from novacron.cli.client import NodeClient, NodeLacksError, client_for
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import as_json, cell, pairs, table
@@ -83,7 +83,7 @@ def register(subparsers: Subparsers) -> None:
         "list",
         list_images,
         "list the images",
-        "List the images of the node, and which machines use them.",
+        "List the images of all nodes, and what uses them; with --node, those of one node.",
         [("novacron image list --json | jq -r '.images[].name'", "for scripts")],
     )
     show = add_node_action(
@@ -91,17 +91,17 @@ def register(subparsers: Subparsers) -> None:
         "show",
         show_image,
         "show everything about an image",
-        "Show everything the node knows about an image.",
+        "Show an image with its copies and uses in the cluster.",
         [("novacron image show debian-12", "also where it came from, and its hash")],
     )
-    show.add_argument("name", metavar="IMAGE", help="its name or id")
+    show.add_argument("name", metavar="IMAGE", help="its name or id; NAME@NODE for a duplicate")
 
     delete = add_node_action(
         actions,
         "delete",
         delete_images,
         "delete images",
-        "Delete images. One that a machine uses is refused.",
+        "Delete images on all nodes; with --node, only that node's copy. One in use is refused.",
         [("novacron image delete debian-11", "free its space")],
     )
     delete.add_argument("names", nargs="+", metavar="IMAGE", help="their names or ids")
@@ -146,35 +146,58 @@ def _imported(work: Work, task: Task) -> str:
     )
 
 
-_COLUMNS = ("name", "kind", "size", "file", "pool", "used by")
+_COLUMNS = ("name", "kind", "size", "file", "pool", "nodes", "used by")
+
+
+def _in_cluster(client: NodeClient, call: Callable[[str], Any], path: str) -> Any:
+    """*call* for the whole cluster, unless --node names a node or the node's release is older."""
+    if not client.node:
+        try:
+            return call(f"cluster/{path}")
+        except NodeLacksError as error:
+            if error.what.startswith("there is no image"):
+                raise
+    return call(path)
 
 
 def list_images(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("images")
+    client = client_for(args)
+    answer = _in_cluster(client, client.get, "images")
     if args.json:
         print(as_json(answer))
     elif images := answer["images"]:
-        print(table(_COLUMNS, [_row(image) for image in images], least=("file", "pool")))
+        rows = [_row(image) for image in images]
+        columns = [one for one in _COLUMNS if "nodes" in images[0] or one != "nodes"]
+        print(
+            table(columns, [[row[one] for one in columns] for row in rows], least=("file", "pool"))
+        )
     else:
         print("no images; `novacron image import FILE` brings one")
     return 0
 
 
-def _row(image: Mapping[str, Any]) -> list[Any]:
-    users = image["used_by"]
-    more = f" and {len(users) - 3} more" if len(users) > 3 else ""
-    return [
-        image["name"],
+def _row(image: Mapping[str, Any]) -> dict[str, Any]:
+    pools = sorted({copy["pool"] for copy in image.get("copies", [image])})
+    cells = (
+        image.get("reference", image["name"]),
         image["kind"],
         size(image["size_bytes"]),
         size(image["file_bytes"]),
-        image["pool"],
-        ", ".join(users[:3]) + more if users else None,
-    ]
+        ", ".join(filter(None, pools)),
+        _first(image.get("nodes", ())),
+        _first(image.get("uses", image["used_by"])),
+    )
+    return dict(zip(_COLUMNS, cells, strict=True))
+
+
+def _first(names: Sequence[str]) -> str | None:
+    more = f" and {len(names) - 3} more" if len(names) > 3 else ""
+    return ", ".join(names[:3]) + more or None
 
 
 def show_image(args: argparse.Namespace) -> int:
-    image = client_for(args).get(f"images/{part(args.name)}", "")
+    client = client_for(args)
+    image = _in_cluster(client, lambda path: client.get(path, ""), f"images/{part(args.name)}")
     print(as_json(image) if args.json else pairs(readable(image)))
     return 0
 
@@ -184,7 +207,7 @@ def delete_images(args: argparse.Namespace) -> int:
     deleted = []
     for image in args.names:
         try:
-            deleted.append(client.delete(f"images/{part(image)}")["deleted"])
+            deleted.append(_in_cluster(client, client.delete, f"images/{part(image)}")["deleted"])
         except ApiError as error:
             print_error(error)
         else:

@@ -27,7 +27,7 @@ def register(subparsers: Subparsers) -> None:
         "list",
         list_pools,
         "list the pools",
-        "List the pools, with the room they have.",
+        "List the pools, with their space and the nodes that share them.",
         [("novacron pool list --json", "for scripts")],
     )
     check = add_node_action(
@@ -68,11 +68,12 @@ def list_pools(args: argparse.Namespace) -> int:
             None if pool["free_bytes"] is None else size(pool["free_bytes"]),
             pool["shared"],
             pool.get("state"),
+            ", ".join(pool.get("nodes", ())) or None,
             pool["path"],
         ]
         for pool in answer["pools"]
     ]
-    lines = [table(("name", "size", "free", "shared", "state", "path"), rows)]
+    lines = [table(("name", "size", "free", "shared", "state", "nodes", "path"), rows)]
     lines += [cell(pool["why"]) for pool in answer["pools"] if pool.get("why")]
     return print_answer(args, answer, "\n".join(lines))
 

@@ -20,7 +20,7 @@ from novacron.cli.task_progress import Task, Work, failure
 
 BLOCK = 1024 * 1024
 _LONGEST_NAME = 63
-REFERENCE = r"[A-Za-z0-9._-]{1,128}"
+REFERENCE = r"[A-Za-z0-9._-]{1,128}(@[A-Za-z0-9._-]+)?"
 """A reference to a machine or an image: a name, an id, the beginning of an id."""
 
 

@@ -30,8 +30,13 @@ class Adaptation:
         """The pools that both configurations call shared."""
         proven = offer.same_storage
         self.stays = {name: name for name in self.declared} if proven is None else proven
-        known = {(image.kind, image.sha256): image for image in images}
-        self._here = {image.id: known.get((image.kind, image.sha256)) for image in offer.images}
+        by_id = {image.id: image for image in images}
+        known = {(image.kind, image.sha256): image for image in by_id.values()}
+        # The same id is the same file in a shared pool, which fail-over needs.
+        self._here = {
+            image.id: by_id.get(image.id) or known.get((image.kind, image.sha256))
+            for image in offer.images
+        }
 
     def pool(self, name: str) -> str:
         """The pool here for what is in the source's pool *name*."""

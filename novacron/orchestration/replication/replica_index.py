@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from pydantic import Field
@@ -60,6 +60,7 @@ class ReplicaIndex:
         self.by_vm: dict[str, Replica] = {}
         self.unreadable: list[UnreadableRecord] = []
         """No VM starts from these. The VM's next round replaces the record, with a full copy."""
+        self.on_change: list[Callable[[str], None]] = []
 
     async def open(self) -> None:
         """Raises DatabaseError."""
@@ -69,6 +70,21 @@ class ReplicaIndex:
     def rounds(self) -> list[Round]:
         """The last complete round of each replica."""
         return [one.round for one in self.by_vm.values() if one.round is not None]
+
+    def changed(self, vm_id: str) -> None:
+        """Call it after a change of :attr:`by_vm`."""
+        for callback in self.on_change:
+            callback(vm_id)
+
+    def ids(self) -> Iterable[str]:
+        return self.by_vm.keys()
+
+    def needs(self, vm_id: str) -> tuple[str, set[str]]:
+        """The VM's name, and the hashes of the images that its replica needs."""
+        replica = self.by_vm.get(vm_id)
+        if replica is None or replica.round is None:
+            return "", set()
+        return replica.round.machine.name, {image.sha256 for image in replica.round.images}
 
     def users(self, image: Image) -> list[str]:
         """The replicas that need *image*, by name."""

@@ -65,6 +65,7 @@ class ReplicaStore:
         self._fetcher = fetcher
         self._index = index
         self._replicas = index.by_vm
+        self._changed = index.changed
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._coming: dict[str, tuple[str, trio.CancelScope]] = {}
         """The service of the round that is expected or under way, and what cuts it."""
@@ -228,6 +229,7 @@ class ReplicaStore:
                 put = Put(KIND, replica.id, None, replica.model_dump_json())
                 await self._records.apply(put)
             self._replicas[replica.id] = replica
+            self._changed(replica.id)
 
     async def remove(self, id: str) -> None:
         """Harmless where there is none."""
@@ -239,6 +241,7 @@ class ReplicaStore:
                 await replica_files.remove(self._pools, id)
                 await self._records.apply(Remove(KIND, id))
                 del self._replicas[id]
+                self._changed(id)
                 self._failures.pop(id, None)
 
     # --- Going on from one -------------------------------------------------------------------------

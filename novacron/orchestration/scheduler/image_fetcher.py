@@ -11,8 +11,9 @@ from typing import Final
 import trio
 
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
-from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.images.catalog import Copy, Listed, resolve
+from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm
@@ -22,7 +23,7 @@ from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.errors import VmNotFoundError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file
@@ -61,14 +62,15 @@ class ImageFetcher:
         pools: Pools,
         images: Images,
         tasks: Tasks,
-        neighbours: Neighbours,
+        cluster_images: ClusterImages,
         peers: Peers,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._images = images
         self._tasks = tasks
-        self._neighbours = neighbours
+        self._catalog = cluster_images.catalog
+        self._reconciler = cluster_images.reconciler
         self._peers = peers
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """By the image's hash: two machines that start from one image fetch it once."""
@@ -77,52 +79,90 @@ class ImageFetcher:
 
     # --- Which there are -------------------------------------------------------------------------
 
-    def needed(self, wanted: CreateVm) -> dict[str, HeldImage]:
-        """The images that *wanted* starts from, by field: from here, or from another node as it was
-        known last.
+    async def needed(self, wanted: CreateVm) -> dict[str, HeldImage]:
+        """The images that *wanted* starts from, by field.
 
-        Raises VmNotFoundError, VmInvalidError: there is no such image on any node.
+        Raises VmNotFoundError, VmInvalidError: no node has such an image, or its name is ambiguous.
         """
-        found = {}
-        for field, kind in PARTS.items():
-            if reference := getattr(wanted, field):
-                found[field] = self._find(reference, kind)
-        return found
+        return {
+            field: _held((await self._find(reference, kind))[0].image)
+            for field, kind in PARTS.items()
+            if (reference := getattr(wanted, field))
+        }
 
-    def _find(self, reference: str, kind: str) -> HeldImage:
+    async def _find(self, reference: str, kind: str) -> Sequence[Copy]:
         try:
-            image = self._inventory.image(reference, (kind,))
+            return resolve(reference, self._copies(kind))
         except VmNotFoundError:
-            if sources := self._sources(reference, kind):
-                return sources[0].image
-            raise
-        return HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
+            await self._catalog.connected()
+        # It may not be published yet.
+        copies = self._copies(kind, await self._catalog.ask_hosts())
+        try:
+            return resolve(reference, copies)
+        except VmNotFoundError as unknown:
+            try:
+                # It is of another kind, or this node's record of a duplicate has a name of its own.
+                image = self._inventory.image(reference, (kind,))
+            except VmNotFoundError:
+                raise unknown from None
+        return resolve(image.id, copies)
 
-    def _sources(self, reference: str, kind: str) -> Sequence[Source]:
-        """Nodes that have an image of that name, id or hash."""
-        wanted = reference.lower()
-        return [
-            Source(one.node, image)
-            for one in self._neighbours.known()
-            if one.state == "answers" and one.host is not None
-            for image in one.host.images
-            if image.kind == kind and wanted in (image.name.lower(), image.id, image.sha256)
-        ]
+    def _copies(self, kind: str, listed: Listed | None = None) -> list[Copy]:
+        return [copy for copy in self._catalog.copies(listed) if copy.image.kind == kind]
 
-    async def missing(self, wanted: CreateVm) -> dict[str, Source]:
-        """Images that this node has to fetch first, by the fields that name them. One that nobody has is left
-        to whoever needs it."""
-        lacking = {}
+    async def locate(self, wanted: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
+        """*wanted* with the ids of this node's images, and the sources of those that it has to fetch first
+        and names by their hashes.
+
+        Raises VmError: an image is unknown, ambiguous, being deleted, or only on nodes that are down.
+        """
+        references, sources = {}, []
         for field, kind in PARTS.items():
             if reference := getattr(wanted, field):
-                try:
-                    self._inventory.image(reference, (kind,))
-                except VmNotFoundError:
-                    lacking[field] = (reference, kind)
-        if lacking:
-            await self._neighbours.look()
-        found = {field: self._sources(*one) for field, one in lacking.items()}
-        return {field: sources[0] for field, sources in found.items() if sources}
+                copies = await self._find(reference, kind)
+                if image := await self._local(copies, wanted.pool):
+                    references[field] = image.id
+                else:
+                    references[field] = copies[0].image.sha256
+                    sources.append(await self._source(copies[0].image))
+        return wanted.model_copy(update=references), sources
+
+    async def _local(self, copies: Sequence[Copy], pool: str) -> Image | None:
+        """The best of *copies* for a VM in *pool*, or else any image here with their content."""
+        meant, known = copies[0].image, self._inventory.images
+        ids = {copy.image.id for copy in copies}
+        if any(self._catalog.is_held(copy.image) for copy in copies):
+            raise VmConflictError(
+                f"cannot use the image {meant.name}",
+                why="it is being deleted",
+                remedy="choose another; `novacron image list` shows whether it is gone",
+            )
+        if ids.isdisjoint(known) or any(copy.shared for copy in copies):
+            for id in ids - known.keys():
+                await self._reconciler.use_in_place(meant.sha256, id)
+        same = [
+            image
+            for image in known.values()
+            if (image.sha256, image.kind) == (meant.sha256, meant.kind)
+        ]
+        # In the VM's pool it backs a thin clone, and in any shared pool it survives this node.
+        return min(
+            same,
+            key=lambda one: (one.id not in ids, one.pool != pool, not self._catalog.pool_id(one)),
+            default=None,
+        )
+
+    async def _source(self, image: Image) -> Source:
+        for node, images in (await self._catalog.ask_hosts()).items():
+            for one in images:
+                if (one.sha256, one.kind) == (image.sha256, image.kind):
+                    return Source(node, _held(one)._replace(name=image.name))
+        nodes = {copy.node.name for copy in self._copies(image.kind) if copy.image.id == image.id}
+        raise VmUnavailableError(
+            f"cannot fetch the image {image.name}",
+            why=f"no node that has it answers ({', '.join(sorted(nodes))})",
+            remedy="start one of them, mount the image's shared pool here, or import it here",
+        )
 
     # --- Fetching --------------------------------------------------------------------------------
 
@@ -133,6 +173,7 @@ class ImageFetcher:
         image = source.image
         progress(f"waiting for the image {image.name}")
         async with self._turns[image.sha256]:
+            await self._reconciler.use_in_place(image.sha256, image.id)
             if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
                 return
             response = await SEND.call(
@@ -157,7 +198,7 @@ class ImageFetcher:
     async def _answer(self, node: str, request: ImageRequest) -> ImageResponse:
         wanted = request.sha256
         image = next((one for one in self._inventory.images.values() if one.sha256 == wanted), None)
-        if image is None:
+        if image is None or self._catalog.is_held(image):
             raise VmNotFoundError("the image is not on this node any more")
         service = f"{SEND.method}.{secrets.token_hex(16)}"
         self._peers.serve_streams(service, partial(self._send, service, image))
@@ -174,6 +215,10 @@ class ImageFetcher:
             async for data in chunks:
                 await stream.send_all(data)
         await stream.send_eof()
+
+
+def _held(image: Image) -> HeldImage:
+    return HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
 
 
 async def _chunks(

@@ -150,7 +150,7 @@ class Scheduler:
         model = await self._cpu_model(wanted.cpu_model, neighbours)
         own = await self._own.status()
         wanted = self._named(wanted, neighbours)
-        images = self._fetcher.needed(wanted)
+        images = await self._fetcher.needed(wanted)
         hosts = [
             host_of(own, self._machines.list()),
             *map(host_of_neighbour, neighbours),
@@ -277,17 +277,14 @@ class Scheduler:
     # --- Making one here, with images from elsewhere ---------------------------------------------
 
     async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
-        missing = await self._fetcher.missing(wanted)
+        wanted, missing = await self._fetcher.locate(wanted)
         if not missing:
             task = await self._machines.create(wanted, caller, await self._machine_type())
             return {"task": self._tasks.view(task.id)}
         self._machines.check_new(wanted.name)
-        # Its name may be another one here.
-        hashes = {field: source.image.sha256 for field, source in missing.items()}
-        wanted = wanted.model_copy(update=hashes)
         sources = tuple(
             (_SourceNode(**source.node._asdict()), _SourceImage(**source.image._asdict()))
-            for source in missing.values()
+            for source in missing
         )
         arguments = FetchAndCreate(wanted=wanted, sources=sources)
         task = await self._tasks.enqueue(arguments, wanted.name, caller=caller)

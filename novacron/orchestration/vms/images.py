@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from typing import Protocol
+
+import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.requests import ImportImage, ListImages
@@ -67,6 +71,36 @@ class RemoveImage(UndoStep):
     pool: str
 
 
+class ImageInUseError(VmConflictError):
+    """An image cannot be deleted."""
+
+    users: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, name: str, users: Sequence[str]) -> ImageInUseError:
+        more = f" and {len(users) - 5} more" if len(users) > 5 else ""
+        error = cls(
+            f"image {name} is in use by {', '.join(users[:5])}{more}",
+            remedy="delete these first, or wait until they no longer need it",
+        )
+        error.users = users
+        return error
+
+
+class ImageNames(Protocol):
+    """Keeps a name to one content in the cluster."""
+
+    def check(self, name: str, pool: str) -> None:
+        """Raises VmConflictError: no import into *pool* can have this name, whatever its content."""
+
+    def imported_already(self, image: Image) -> Image | None:
+        """The same image, if another node has imported it into the same shared pool."""
+
+    def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
+        """*image* with a name that is reserved during the block, which stores it. Unless the name must be
+        *exact*, a number is appended to one that is taken. Raises VmConflictError."""
+
+
 class Images:
     """The images of this node. *other_users* names the replicas and trash entries that need an image."""
 
@@ -78,6 +112,7 @@ class Images:
         other_users: Callable[[Image], list[str]],
         hypervisor: Hypervisor,
         power: Power,
+        names: ImageNames,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
@@ -85,6 +120,7 @@ class Images:
         self._other_users = other_users
         self._hypervisor = hypervisor
         self._power = power
+        self._names = names
         self._secret_urls: dict[str, str] = {}
         """By the id of their task."""
         tasks.register(ImportTask, self._import)
@@ -110,17 +146,38 @@ class Images:
         image = self._inventory.image(reference)
         pool = self._pools.get(image.pool)
         async with self._pools.changing(pool):
-            _refuse_deletion(image, self._recorded_users(image) or await self._running_users(image))
-            if pool.shared:
-                ids = await driver_for(self._pools, pool.name).image_users(images.image_file(image))
-                _refuse_deletion(image, [f"the VM {id} of another node" for id in ids])
+            _refuse_deletion(image, await self.users(image) or await self.backing_users(image))
             # The record first: a file that stays takes space, a record without a file fails VMs.
+            await self.release(image)
+            await images.remove(pool, image.id)
+        return {"deleted": image.id}
+
+    async def release(self, image: Image) -> None:
+        """Drop the record of *image*, if there is one, and leave its file. Raises ImageInUseError."""
+        _refuse_deletion(image, await self.users(image))
+        if image.id not in self._inventory.images:
+            return
+        with trio.CancelScope(shield=True):
             await self._inventory.drop_image(image.id)
             if users := self._recorded_users(image):  # One came while the record was removed.
                 await self._inventory.save_image(image)
                 _refuse_deletion(image, users)
-            await images.remove(pool, image.id)
-        return {"deleted": image.id}
+
+    async def users(self, image: Image) -> Sequence[str]:
+        """What needs *image* on this node."""
+        # The records again last: nothing can be added to them between that and the caller's next step.
+        return (
+            self._recorded_users(image)
+            or await self._running_users(image)
+            or self._recorded_users(image)
+        )
+
+    async def backing_users(self, image: Image) -> Sequence[str]:
+        """The VMs of any node that have *image* as a backing file in a shared pool."""
+        if not self._pools.get(image.pool).shared:
+            return []
+        ids = await driver_for(self._pools, image.pool).image_users(images.image_file(image))
+        return [f"the VM {id} of another node" for id in ids]
 
     def _recorded_users(self, image: Image) -> Sequence[str]:
         # A VM that is still being placed names its images as the operator did.
@@ -163,7 +220,7 @@ class Images:
         if sha256:
             sha256 = images.read_sha256(sha256)
         if name:
-            self._check_name(name)
+            self._names.check(name, pool or "local")
         target = self._pools.get(pool or "local")
         received = await receive(self._pools, target, chunks, file_name or name, size=size)
         arguments = ImportTask.model_validate(
@@ -183,7 +240,7 @@ class Images:
         address = parse(request.url)
         await self._pools.require_present([self._pools.get(request.pool).name])
         name = request.name or images.name_of(request.url)
-        self._check_name(name)
+        self._names.check(name, request.pool)
         arguments = FetchTask(
             id=new_id(),
             name=name,
@@ -214,15 +271,6 @@ class Images:
         self._secret_urls[task.id] = url
         scrubbed = {"url": address.shown, "needs_credentials": True}
         return task.model_copy(update={"arguments": task.arguments | scrubbed})
-
-    def _check_name(self, name: str) -> None:
-        for image in self._inventory.images.values():
-            if image.name.lower() == name.lower():
-                raise VmConflictError(
-                    f"there is an image {image.name} already",
-                    remedy="give another name with --name; "
-                    f"`novacron image show {image.name}` shows that one",
-                )
 
     # --- Tasks -----------------------------------------------------------------------------------
 
@@ -258,23 +306,13 @@ class Images:
                 sha256=task.sha256,
                 id=task.id,
             )
-        if task.name:
-            self._check_name(task.name)
-        else:
-            image = image.model_copy(update={"name": self._free_name(image.name)})
-        await context.commit(
-            self._inventory.image_changes(image),
-            result={"id": image.id, "name": image.name, "sha256": image.sha256},
-        )
-        self._inventory.image_kept(image)
-
-    def _free_name(self, name: str) -> str:
-        """*name*, or it with a number behind where an image has it: nobody chose it."""
-        taken = {image.name.lower() for image in self._inventory.images.values()}
-        free, number = name, 2
-        while free.lower() in taken:
-            free, number = f"{name[:58]}-{number}", number + 1
-        return free
+        if known := self._names.imported_already(image):
+            await self._remove(RemoveImage(id=task.id, pool=received.pool))
+            await context.commit(result=_result(known))
+            return
+        async with self._names.claimed(image, exact=bool(task.name)) as image:
+            await context.commit(self._inventory.image_changes(image), result=_result(image))
+            self._inventory.image_kept(image)
 
     async def _remove(self, step: RemoveImage) -> None:
         """The record is only ever stored together with the task's success, which drops this step."""
@@ -283,11 +321,10 @@ class Images:
             await images.remove(pool, step.id)
 
 
+def _result(image: Image) -> JsonObject:
+    return {"id": image.id, "name": image.name, "sha256": image.sha256}
+
+
 def _refuse_deletion(image: Image, users: Sequence[str]) -> None:
     if users:
-        more = f" and {len(users) - 5} more" if len(users) > 5 else ""
-        raise VmConflictError(
-            f"cannot delete the image {image.name}",
-            why=f"it is in use by {', '.join(users[:5])}{more}",
-            remedy="delete these first, or wait until they no longer need it",
-        )
+        raise ImageInUseError.of(image.name, users)

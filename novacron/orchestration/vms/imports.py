@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable
+from contextlib import AsyncExitStack
 from functools import partial
 
 from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
 from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.images import ImageNames
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.views import summary
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
-from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Image, Vm, new_id
 from novacron.vm.storage import images
 from novacron.vm.storage.incoming import receive
@@ -38,13 +39,20 @@ class RemoveImport(UndoStep):
 
 class Imports:
     def __init__(
-        self, inventory: Inventory, pools: Pools, power: Power, admission: Admission, tasks: Tasks
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        power: Power,
+        admission: Admission,
+        tasks: Tasks,
+        names: ImageNames,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._power = power
         self._admission = admission
         self._tasks = tasks
+        self._names = names
         tasks.register(Import, self._import)
         tasks.register_undo(RemoveImport, self._remove, safe_later=True)
 
@@ -84,16 +92,21 @@ class Imports:
                 vm = with_image(vm, image.id, known)
                 duplicates.append(image.id)
             else:
-                new_images.append(image.model_copy(update={"name": self._free_name(image.name)}))
+                new_images.append(image)
         for id in duplicates:
             await images.remove(pool, id)
-        await task.commit(
-            *map(self._inventory.image_changes, new_images),
-            self._inventory.to_record(vm),
-            result={"vm": summary(vm, self._power, "", "")},
-        )
-        for image in new_images:
-            self._inventory.image_kept(image)
+        async with AsyncExitStack() as claims:
+            named = [
+                await claims.enter_async_context(self._names.claimed(image, exact=False))
+                for image in new_images
+            ]
+            await task.commit(
+                *map(self._inventory.image_changes, named),
+                self._inventory.to_record(vm),
+                result={"vm": summary(vm, self._power, "", "")},
+            )
+            for image in named:
+                self._inventory.image_kept(image)
         self._inventory.cache(vm)
 
     async def _adapt(self, name: str, vm: Vm) -> Vm:
@@ -120,13 +133,6 @@ class Imports:
             if reachable and (known.kind, known.sha256) == (image.kind, image.sha256):
                 return known
         return None
-
-    def _free_name(self, name: str) -> str:
-        try:
-            self._inventory.image(name)
-        except VmNotFoundError:
-            return name
-        return f"{name[:50]}-{new_id()[:8]}"
 
     async def _remove(self, step: RemoveImport) -> None:
         # The id is the task's own, and on record only if the task has succeeded.

@@ -190,6 +190,9 @@ RULES: dict[str, Rule] = {
     "pool.probe": Rule(None, node=True),
     # An image, for a machine that is made on the node that asks.
     "image.send": Rule(None, node=True),
+    # The two steps of deleting an image in the cluster; the node that was asked for it keeps the audit record.
+    "image.hold": Rule(None, node=True),
+    "image.release": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
     # A call that another node was asked for. The one that answers judges the caller and records what is
     # done as if he had asked there: these say only that nodes may pass calls on.

@@ -218,6 +218,10 @@ class Pools:
         while self.absent(names):
             await self._status_changed.wait()
 
+    async def wait_changed(self) -> None:
+        """Return when the state or identity of a pool changes."""
+        await self._status_changed.wait()
+
     async def monitor(self, on_change: Callable[[Pool], None]) -> None:
         """Poll every pool, and report each that became absent or returned."""
 
@@ -374,7 +378,7 @@ class Pools:
             async with self._locks[pool.name]:
                 status = await self._identify_locked(pool, on_peers, initialize)
         self._status[pool.name] = status
-        if status.state != before.state:
+        if (status.state, status.id) != (before.state, before.id):
             self._status_changed.set()
             self._status_changed = trio.Event()
         return status

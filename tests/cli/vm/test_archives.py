@@ -99,6 +99,19 @@ def test_images_are_listed_and_deleted(run: Run, node: DataDirectory, rest: Answ
     assert "web uses it" in err
 
 
+def test_the_images_of_the_cluster_are_listed_with_their_nodes_and_uses(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    copies = [{"pool": "team"}, {"pool": "local"}]
+    image = image_view(reference="base@a", nodes=["a", "b"], copies=copies, uses=["web (b)"])
+    rest.by_path["/api/v1/cluster/images"] = (200, {"images": [image]})
+    row = run("image", *at(node))[1].splitlines()[1]
+    assert row.startswith("base@a")
+    assert " ".join(row.split()).endswith("local, team a, b web (b)")
+    rest.by_path["/api/v1/nodes/b/images/base"] = (200, {"deleted": "1111"})
+    assert run("image", "delete", "base", "--node", "b", *at(node))[0] == 0
+
+
 def exports(rest: Answers, content: bytes, **end: object) -> None:
     def give(peer: Peer) -> None:
         for start in range(0, len(content), 100_000):

@@ -259,6 +259,30 @@ class ImageList(Answer):
     images: list[Image]
 
 
+class ImageCopy(Answer):
+    """A file with an image's content."""
+
+    id: str
+    pool: str
+    shared: bool = Field(description="Whether its pool is shared.")
+    nodes: list[str] = Field(description="Names of the nodes that use this file.")
+
+
+class ClusterImage(Image):
+    """All copies of one content under one name. `id` and `pool` are those of one copy: this node's, if any."""
+
+    reference: str = Field(description="Its name; NAME@NODE or its id if that is ambiguous.")
+    nodes: list[str] = Field(description="Names of the nodes that have a copy.")
+    copies: list[ImageCopy]
+    uses: list[str] = Field(description="VMs, replicas and trash entries, each with its node.")
+
+
+class ClusterImageList(Answer):
+    """The images of all nodes."""
+
+    images: list[ClusterImage]
+
+
 class Deleted(Answer):
     """What is gone."""
 
@@ -276,6 +300,9 @@ class Pool(Answer):
     size_bytes: int = Field(description="Null while it is absent.")
     free_bytes: int = Field(description="Null while it is absent.")
     why: str = Field(description="Why it cannot be used; else empty.")
+    nodes: list[str] = Field(
+        [], description="In a list: the nodes that have a pool of this identity."
+    )
 
 
 class PoolList(Answer):

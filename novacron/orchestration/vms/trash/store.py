@@ -51,6 +51,8 @@ class TrashStore:
         self.unreadable: list[UnreadableRecord] = []
         """The directories and images that these name are kept."""
         self._moving = trio.Lock()
+        self.on_change: list[Callable[[str], None]] = []
+        """Called with the id of each folder that is saved or removed."""
 
     async def open(self) -> None:
         folders, self.unreadable = await load_records(
@@ -245,6 +247,7 @@ class TrashStore:
         with trio.CancelScope(shield=True):
             await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
             self._folders[folder.id] = folder
+            self._changed(folder.id)
 
     # --- Taking out ------------------------------------------------------------------------------
 
@@ -265,6 +268,11 @@ class TrashStore:
     def forget(self, folder_id: str) -> None:
         """Call it once the folder's record is removed."""
         self._folders.pop(folder_id, None)
+        self._changed(folder_id)
+
+    def _changed(self, folder_id: str) -> None:
+        for callback in self.on_change:
+            callback(folder_id)
 
     async def _prune(self, folder: Folder, snapshots_dropped: Sequence[str]) -> None:
         assert folder.vm is not None

@@ -48,14 +48,19 @@ const behaviour = (vm) => [
 
 /** `chosen` is the image to begin with, if any. */
 export async function create(chosen) {
-  const [{ images }, { nodes }, { pools }] = await Promise.all(["/images", "/cluster/nodes", "/pools"].map(get));
+  const [{ images }, { nodes }, { pools }] = await Promise.all(
+    ["/cluster/images", "/cluster/nodes", "/pools"].map(get),
+  );
   const named = (things) => things.map(({ name }) => [name, name]);
-  const ofKind = (kind) => [["", "None"], ...named(images.filter((image) => image.kind === kind))];
-  const first = (chosen ?? images.find((image) => image.kind !== "boot"))?.name;
+  const ofKind = (kind) => [
+    ["", "None"],
+    ...images.filter((image) => image.kind === kind).map(({ reference }) => [reference, reference]),
+  ];
+  const first = (chosen ?? images.find((image) => image.kind !== "boot"))?.reference;
   const open = nodes.filter((node) => node.status === "up" && !node.cordoned);
   const lines = (text) => text.split(/\s*\n\s*/);
   const fields = [
-    !images.length && warning("This node has no image to start a machine from. Add one under Images."),
+    !images.length && warning("There is no image to start a machine from. Add one under Images."),
     nameField(),
     pair(select("Image", "image", ofKind("disk"), first), select("Installation medium", "iso", ofKind("iso"), first)),
     resources({ cpus: 1, memory_bytes: 1024 ** 3 }),

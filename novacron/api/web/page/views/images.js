@@ -1,4 +1,4 @@
-// What machines start from. A node that is to run a machine fetches its images from here.
+// The images of all nodes. A node fetches one that it lacks, or uses it in place in a shared pool.
 
 import { call, get, path, post, upload } from "../parts/api.js";
 import { h, update } from "../parts/dom.js";
@@ -32,15 +32,17 @@ function download() {
 }
 
 const remove = (image) =>
-  confirm(`Delete ${image.name}`, "Delete", "The image is removed from this node.", () =>
-    call("DELETE", path`/images/${image.id}`),
+  confirm(`Delete ${image.reference}`, "Delete", "The image is removed from all nodes.", () =>
+    call("DELETE", path`/cluster/images/${image.id}`),
   );
 
 const COLUMNS = [
-  { title: "Name", value: (image) => image.name },
+  { title: "Name", value: (image) => image.reference },
   { title: "Kind", minor: true, value: (image) => image.kind },
   { title: "Size", value: (image) => image.file_bytes, cell: (image) => bytes(image.file_bytes) },
-  { title: "Machines", minor: true, value: (image) => image.used_by.length },
+  { title: "Nodes", minor: true, value: (image) => image.nodes.join(", ") },
+  { title: "Pools", minor: true, value: (image) => [...new Set(image.copies.map(({ pool }) => pool))].join(", ") },
+  { title: "Used by", minor: true, long: true, value: (image) => image.uses.join(", ") },
   { title: "Source", minor: true, long: true, value: (image) => image.source },
   { title: "Added", minor: true, value: (image) => image.created_at, cell: (image) => moment(image.created_at) },
   {
@@ -56,7 +58,7 @@ export default () => {
   const listing = new Listing("images", COLUMNS, "Name");
   return {
     title: "Images",
-    load: () => get("/images"),
+    load: () => get("/cluster/images"),
     render: ({ images }) => [
       heading("Images", action("Import from URL", download), action("Upload image", send, "primary")),
       listing.render(images, "No images yet. Upload a cloud image or an installation medium."),

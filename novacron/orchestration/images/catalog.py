@@ -1,0 +1,326 @@
+"""Where the copies of each image are, and which image a reference means."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.cluster.collections.collection import Collection, T
+from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.store import Delete, Put
+from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.images.records import (
+    IMAGE_NAMES,
+    IMAGES,
+    POOLS,
+    STATE_TIMEOUT_SECONDS,
+    FilesChange,
+    ImageContent,
+    ImageFile,
+)
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.references import SHORTEST, find
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.record import Record
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.spec import Image
+from novacron.vm.storage.pools import Pool, Pools
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.component import State
+
+COMMIT_ATTEMPTS: Final = 50
+"""All nodes that mount a pool change the record of a new image at once, and one wins each round."""
+
+Listed = Mapping[Node, Sequence[Image]]
+"""The images that nodes say they have."""
+
+
+class Copy(Record):
+    """An image as one node has it."""
+
+    image: Image
+    """With its name in the cluster, which a node's record may lack because of a duplicate."""
+    node: Node
+    importer: str
+    shared: bool
+
+
+class ImageCatalog:
+    """Reads from this node's copy of the shared state, so it answers without a quorum.
+
+    Attributes:
+      collections: None until the state runs, which it never does on a node that knows no other.
+      arriving: The images that are about to be stored here, by id.
+      held_until: When each image that a deletion holds may be used again, by id, on Trio's clock.
+    """
+
+    def __init__(self, inventory: Inventory, pools: Pools, peers: Peers) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._peers = peers
+        self._state: State | None = None
+        self._neighbours: Neighbours | None = None
+        self._connected = trio.Event()
+        self.collections: Collections | None = None
+        self.own = Node("", "")
+        self.arriving: dict[str, Image] = {}
+        self.held_until: dict[str, float] = {}
+        self._outdated: set[str] = set()
+        self._outdated_added = trio.Event()
+
+    def join(self, neighbours: Neighbours) -> None:
+        self._neighbours, self.own = neighbours, neighbours.own
+
+    async def connect(self, state: State) -> Collections:
+        """Return once something else has started the state."""
+        self._state = state
+        self.collections = (await state.wait_started()).collections
+        self._connected.set()
+        return self.collections
+
+    async def connected(self) -> Collections | None:
+        """:attr:`collections`, after a short wait if the state is just starting."""
+        if self._state is not None and self.collections is None and not self._state.is_standalone:
+            with trio.move_on_after(STATE_TIMEOUT_SECONDS):
+                await self._connected.wait()
+        return self.collections
+
+    def view(self, collection: Collection[T]) -> Mapping[str, T]:
+        return {} if self.collections is None else self.collections.view(collection)
+
+    def outdate(self, *hashes: str) -> None:
+        """Have the reconciler compare these contents with this node's records."""
+        if self.collections is not None:
+            self._outdated.update(hashes)
+            self._outdated_added.set()
+
+    def outdate_all(self) -> None:
+        self.outdate(*self.view(IMAGES), *(one.sha256 for one in self._inventory.images.values()))
+
+    async def take_outdated(self) -> set[str]:
+        """Wait for a call of :meth:`outdate`."""
+        await self._outdated_added.wait()
+        hashes, self._outdated, self._outdated_added = self._outdated, set(), trio.Event()
+        return hashes
+
+    # --- Nodes and pools -------------------------------------------------------------------------
+
+    def members(self) -> set[str]:
+        """The ids of the nodes that were not removed, whether up or down."""
+        return {self.own.id, *(node.id for node in self._peers.all())}
+
+    def publishes(self, node_id: str) -> bool:
+        return node_id in self.view(POOLS)
+
+    def mounters(self, pool_id: str) -> dict[str, str]:
+        """The names of the members that have the pool with this identity, by id."""
+        members = self.members()
+        return {
+            id: record.node_name
+            for id, record in self.view(POOLS).items()
+            if pool_id and id in members and any(pool.id == pool_id for pool in record.pools)
+        }
+
+    def shared_pool(self, pool_id: str) -> Pool | None:
+        """The shared pool with this identity, under whatever name this node has it."""
+        for pool in self._pools.all():
+            if pool_id and pool.shared and self._pools.status(pool).id == pool_id:
+                return pool
+        return None
+
+    def pool_id(self, image: Image) -> str:
+        """The identity of the pool of a local *image* if that is shared."""
+        pool = self._shared_by_name(image.pool)
+        return self._pools.status(pool).id if pool else ""
+
+    def _shared_by_name(self, name: str) -> Pool | None:
+        return next((pool for pool in self._pools.all() if pool.name == name and pool.shared), None)
+
+    # --- Copies ----------------------------------------------------------------------------------
+
+    def file(self, image: Image) -> ImageFile | None:
+        content = self.view(IMAGES).get(image.sha256)
+        return content.files.get(image.id) if content else None
+
+    def is_held(self, image: Image) -> bool:
+        return self.held_until.get(image.id, float("-inf")) > trio.current_time()
+
+    def neighbours(self) -> Sequence[Neighbour]:
+        return self._neighbours.known() if self._neighbours else ()
+
+    async def ask_hosts(self) -> Listed:
+        """The images of the nodes that answer, including those that they have not published yet."""
+        if self._neighbours is None:
+            return {}
+        return _reported(one for one in await self._neighbours.look() if one.state == "answers")
+
+    def copies(
+        self,
+        listed: Listed | None = None,
+        *,
+        contents: Mapping[str, ImageContent] | None = None,
+        importing: bool = False,
+    ) -> list[Copy]:
+        """All copies that are not being deleted, this node's first.
+
+        Args:
+          listed: Counts instead of what these nodes have published.
+          contents: Counts instead of the local copy of the collection.
+          importing: Also those that are not stored yet.
+        """
+        contents = self.view(IMAGES) if contents is None else contents
+        local = [*self._inventory.images.values(), *(self.arriving.values() if importing else ())]
+        older = _reported(one for one in self.neighbours() if not self.publishes(one.node.id))
+        by_node = {self.own: local, **older, **(listed or {})}
+        found: dict[tuple[str, str], Copy] = {}
+        for node, images in by_node.items():
+            for image in images:
+                content = contents.get(image.sha256)
+                file = content.files.get(image.id) if content else None
+                if file is None:
+                    shared = self._shared_by_name(image.pool) is not None
+                    found[image.id, node.id] = Copy(image, node, node.name, shared)
+                elif file.state != "deleting":
+                    named = file.image.model_copy(update={"pool": image.pool or file.image.pool})
+                    found[image.id, node.id] = Copy(named, node, file.importer, bool(file.pool_id))
+        members = self.members()
+        silent = members - {node.id for node in by_node}
+        for content in contents.values():
+            for file in content.files.values():
+                for id, name in file.nodes.items():
+                    # A file in a shared pool outlives every node.
+                    ready = file.state == "ready" and (id in silent or file.pool_id)
+                    if ready or (importing and file.state == "importing" and id in members):
+                        copy = Copy(file.image, Node(id, name), file.importer, bool(file.pool_id))
+                        found.setdefault((file.image.id, id), copy)
+        return list(found.values())
+
+    # --- Changes ---------------------------------------------------------------------------------
+
+    async def read(self, sha256: str) -> ImageContent:
+        """The current record. Raises StateError."""
+        content, _ = await self._required().read(IMAGES, sha256, within=STATE_TIMEOUT_SECONDS)
+        return content or ImageContent()
+
+    async def change(self, sha256: str, change: FilesChange) -> ImageContent:
+        """Change the files of a content atomically, and free the names that it loses. Raises StateError."""
+        collections = self._required()
+        for _ in range(COMMIT_ATTEMPTS):
+            stored, revision = await collections.read(IMAGES, sha256, within=STATE_TIMEOUT_SECONDS)
+            old = stored or ImageContent()
+            files = dict(old.files)
+            change(files)
+            new = old.model_copy(update={"files": files})
+            if new == old:
+                return new
+            expected = [IMAGES.expect(sha256, revision)]
+            changes: list[Put | Delete] = [
+                IMAGES.put(sha256, new) if files else IMAGES.delete(sha256)
+            ]
+            for name in old.names() - new.names():
+                claim, at = await collections.read(IMAGE_NAMES, name, within=STATE_TIMEOUT_SECONDS)
+                if claim is not None and claim.sha256 == sha256:
+                    expected.append(IMAGE_NAMES.expect(name, at))
+                    changes.append(IMAGE_NAMES.delete(name))
+            if await collections.commit(expected, changes, within=STATE_TIMEOUT_SECONDS):
+                return new
+        raise contended()
+
+    def new_file(self, image: Image) -> ImageFile:
+        """The record of a local *image*."""
+        nodes = {self.own.id: self.own.name}
+        pool_id = self.pool_id(image)
+        return ImageFile(image=image, importer=self.own.name, nodes=nodes, pool_id=pool_id)
+
+    def _required(self) -> Collections:
+        if self.collections is None:
+            raise StateAwayError("cannot reach the cluster's images", why="the node is starting")
+        return self.collections
+
+
+def contended() -> StateAwayError:
+    return StateAwayError(
+        "cannot change the cluster's record of an image",
+        why="other nodes keep changing it",
+        remedy="try again",
+    )
+
+
+def _reported(neighbours: Iterable[Neighbour]) -> dict[Node, Sequence[Image]]:
+    """A host's report has enough to name and fetch an image, but not its pool, file or format."""
+    return {
+        one.node: [
+            Image.model_construct(
+                **held._asdict(), pool="", file="", format="raw", size_bytes=0, created_at=0.0
+            )
+            for held in one.host.images
+        ]
+        for one in neighbours
+        if one.host is not None
+    }
+
+
+def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
+    """The copies that a hash, name, id or ``NAME@NODE`` means. They have one content.
+
+    Raises VmNotFoundError, VmInvalidError: it means no content, or several.
+    """
+    wanted, at, node = reference.lower().partition("@")
+    found = [copy for copy in copies if copy.image.sha256 == wanted] or [
+        copy for copy in copies if copy.image.name.lower() == wanted
+    ]
+    if not found:
+        images = {copy.image.id: copy.image for copy in copies}
+        image = find(wanted, images, lambda one: one.name, "image", "novacron image list")
+        found = [copy for copy in copies if copy.image.id == image.id]
+    choices = ", ".join(sorted({qualified(group, copies) for group in grouped(found)}))
+    if at:
+        found = _on_node(node, found)
+        if not found:
+            raise VmNotFoundError(f"there is no image {reference}", remedy=f"use one of: {choices}")
+    if len({copy.image.sha256 for copy in found}) > 1:
+        raise VmInvalidError(
+            f"the image name {reference} is ambiguous",
+            why="nodes have different contents under it",
+            remedy=f"use one of: {choices}",
+        )
+    return found
+
+
+def _on_node(node: str, copies: Sequence[Copy]) -> list[Copy]:
+    """A node also has the duplicates in its shared pools, so what it imported itself comes first."""
+    there = [
+        copy
+        for copy in copies
+        if copy.node.name.lower() == node
+        or (len(node) >= SHORTEST and copy.node.id.startswith(node))
+    ]
+    importers = {node, *(copy.node.name.lower() for copy in there)}
+    return [copy for copy in copies if copy.importer.lower() in importers] or there
+
+
+def grouped(copies: Iterable[Copy]) -> list[list[Copy]]:
+    """The copies of each image of the cluster: those with the same name, content and kind."""
+    groups: dict[tuple[str, str, str], list[Copy]] = {}
+    for copy in copies:
+        key = (copy.image.name.lower(), copy.image.sha256, copy.image.kind)
+        groups.setdefault(key, []).append(copy)
+    return [groups[key] for key in sorted(groups)]
+
+
+def qualified(group: Sequence[Copy], copies: Sequence[Copy]) -> str:
+    """The reference that means the image *group* and no other content among *copies*."""
+    image = group[0].image
+    rivals = {
+        copy.importer
+        for copy in copies
+        if copy.image.name.lower() == image.name.lower() and copy.image.sha256 != image.sha256
+    }
+    if not rivals:
+        return image.name
+    importers = {copy.importer for copy in group} - rivals
+    return f"{image.name}@{min(importers)}" if importers else image.id

@@ -1,0 +1,228 @@
+"""Deletes an image in the whole cluster, unless some node uses it.
+
+First every node that answers names its uses and, if it has none, holds the image: it creates no VM from it.
+Then the files are marked in the shared state, and the nodes release them (:mod:`.reconciler`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.cluster.state.errors import StateAwayError, StateError
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.images.catalog import Copy, ImageCatalog
+from novacron.orchestration.images.reconciler import ImageReconciler
+from novacron.orchestration.images.records import ImageFile
+from novacron.orchestration.images.survey import Found, ImageSurvey, User
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.requests import OfImage, OfVm
+from novacron.orchestration.vms.images import ImageInUseError, Images
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.security import Principal
+from novacron.vm.errors import VmNotFoundError, VmUnavailableError
+from novacron.vm.spec import Image
+from novacron.vm.storage.pools import Pools
+
+HOLD_SECONDS: Final = 60.0
+"""A hold ends by itself, since the deleting node may fail."""
+ANSWER_TIMEOUT_SECONDS: Final = 8.0
+ABSENT_TIMEOUT_SECONDS: Final = 0.5
+"""For a node without a session."""
+
+
+class ImagesRequest(PeerMessage):
+    images: tuple[Image, ...]
+    """Files of one content."""
+
+
+class UsersResponse(PeerMessage):
+    users: tuple[str, ...] = ()
+    backing_users: tuple[str, ...] = ()
+    """Found by the backing files in a shared pool, whichever node has them."""
+
+
+HOLD: Final = PeerCall("image.hold", ImagesRequest, UsersResponse)
+RELEASE: Final = PeerCall("image.release", ImagesRequest, UsersResponse)
+
+
+class ImageDeletion:
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        local: Images,
+        catalog: ImageCatalog,
+        reconciler: ImageReconciler,
+        survey: ImageSurvey,
+        forwarder: Forwarder,
+        peers: Peers,
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._local = local
+        self._catalog = catalog
+        self._reconciler = reconciler
+        self._survey = survey
+        self._forwarder = forwarder
+        self._peers = peers
+        HOLD.serve(peers, self._hold)
+        RELEASE.serve(peers, self._release)
+
+    async def delete_here(self, reference: str, principal: Principal) -> JsonObject:
+        """Delete this node's copy. One in a shared pool is also that of the other nodes."""
+        image = self._inventory.image(reference)
+        file = self._catalog.file(image)
+        shared = self._pools.get(image.pool).shared or (file is not None and bool(file.pool_id))
+        if await self._catalog.connected() is None or not shared:
+            return await self._local.delete(image.id)
+        found = await self._survey.ask(principal)
+        if copies := [copy for copy in found.copies if copy.image.id == image.id]:
+            await self._delete(copies, found, principal)
+        return {"deleted": image.id}
+
+    async def delete_everywhere(self, reference: str, principal: Principal) -> JsonObject:
+        """Raises NovaCronError: it is unknown or in use, or there is no quorum."""
+        found = await self._survey.ask(principal)
+        copies = self._survey.group(reference, found)
+        only_here = all(copy.node == self._catalog.own and not copy.shared for copy in copies)
+        if self._catalog.collections is None and not self._peers.all():
+            return await self._local.delete(copies[0].image.id)
+        try:
+            await self._delete(copies, found, principal)
+        except StateAwayError:
+            if not only_here:
+                raise
+            await self._local.delete(copies[0].image.id)
+        return {"deleted": copies[0].image.id}
+
+    async def _delete(self, copies: Sequence[Copy], found: Found, principal: Principal) -> None:
+        image, own = copies[0].image, self._catalog.own
+        for copy in copies:
+            if copy.node == own and (here := self._inventory.images.get(copy.image.id)):
+                await self._pools.check(self._pools.get(here.pool))
+        try:
+            await self._catalog.read(image.sha256)
+        except StateError as exc:
+            raise StateAwayError(
+                f"cannot delete the image {image.name} in the cluster",
+                why=f"that needs a quorum: {exc}",
+                remedy="try again later; with --node NODE, a node deletes its copy outside shared pools",
+            ) from exc
+        request = ImagesRequest(images=tuple({one.image.id: one.image for one in copies}.values()))
+        nodes = [own, *self._peers.all()]
+        held: dict[Node, UsersResponse] = {}
+        try:
+            held = await self._ask_each(HOLD, nodes, request)
+            silent = [node for node in nodes[1:] if node not in held]
+            older = [node for node in silent if not self._catalog.publishes(node.id)]
+            asked = {node.id for node in held}
+            users = [user for user in found.users_of(copies) if user.node.id not in asked]
+            for node in older:
+                users += await self._users_on_older(node, copies, found, principal)
+            _refuse(image, held, users)
+            for copy in copies:
+                if copy.node in older:
+                    await self._delete_on_older(copy, principal)
+            marked = [copy for copy in copies if copy.node not in older]
+            await self._catalog.change(image.sha256, partial(self._mark, marked))
+        finally:
+            with trio.CancelScope(shield=True):
+                released = await self._ask_each(RELEASE, list(held), request)
+        _refuse(image, released, ())
+
+    def _mark(self, copies: Sequence[Copy], files: dict[str, ImageFile]) -> None:
+        for image, node, importer, _ in copies:
+            file = files.get(image.id) or ImageFile(image=image, importer=importer, nodes={})
+            # A node that mounts the pool may have adopted it without a quorum.
+            nodes = file.nodes | {node.id: node.name} | self._catalog.mounters(file.pool_id)
+            files[image.id] = file.changed(state="deleting", nodes=nodes)
+
+    async def _ask_each(
+        self,
+        call: PeerCall[ImagesRequest, UsersResponse],
+        nodes: Sequence[Node],
+        request: ImagesRequest,
+    ) -> dict[Node, UsersResponse]:
+        """The responses of those that give one."""
+        responses: dict[Node, UsersResponse] = {}
+        seen = self._peers.sees()
+
+        async def ask(node: Node) -> None:
+            with contextlib.suppress(NovaCronError):
+                if node == self._catalog.own:
+                    serve = self._hold if call is HOLD else self._release
+                    responses[node] = await serve(node.id, request)
+                    return
+                patience = ANSWER_TIMEOUT_SECONDS if node.id in seen else ABSENT_TIMEOUT_SECONDS
+                with trio.move_on_after(patience):
+                    responses[node] = await call.call(self._peers, node.id, request)
+
+        async with trio.open_nursery() as nursery:
+            for node in nodes:
+                nursery.start_soon(ask, node)
+        return responses
+
+    # --- Nodes of an older release -----------------------------------------------------------------
+
+    async def _users_on_older(
+        self, node: Node, copies: Sequence[Copy], found: Found, principal: Principal
+    ) -> list[User]:
+        """After a fail-over, such a node has a VM with a shared ISO but no record of the image."""
+        shared = {copy.image.id for copy in copies if copy.shared}
+        if not shared and all(copy.node != node for copy in copies):
+            return []
+        if node.id not in found.answered:
+            raise VmUnavailableError(
+                f"cannot delete the image {copies[0].image.name}",
+                why=f"{node.name} does not answer, and has not published which images it uses",
+                remedy=f"start that node, or remove it: novacron node remove {node.name}",
+            )
+        users = []
+        listing = await self._forwarder.ask(node, "vm.list", Empty(), principal) if shared else {}
+        for listed in listing.get("vms", ()):
+            with contextlib.suppress(VmNotFoundError):
+                vm = await self._forwarder.ask(node, "vm.read", OfVm(vm=listed["id"]), principal)
+                if shared & {vm["kernel"], vm["initrd"], *(disk["image"] for disk in vm["disks"])}:
+                    users.append(User(vm["name"], node))
+        return users
+
+    async def _delete_on_older(self, copy: Copy, principal: Principal) -> None:
+        with contextlib.suppress(VmNotFoundError):
+            request = OfImage(image=copy.image.id)
+            await self._forwarder.ask(copy.node, "image.delete", request, principal)
+
+    # --- For the deleting node ---------------------------------------------------------------------
+
+    async def _hold(self, node: str, request: ImagesRequest) -> UsersResponse:
+        images = [self._inventory.images.get(image.id, image) for image in request.images]
+        users = [user for image in images for user in await self._local.users(image)]
+        if users:
+            return UsersResponse(users=tuple(users))
+        for image in images:
+            self._catalog.held_until[image.id] = trio.current_time() + HOLD_SECONDS
+        here = [one for one in images if one.id in self._inventory.images]
+        backing = [user for image in here for user in await self._local.backing_users(image)]
+        return UsersResponse(backing_users=tuple(backing))
+
+    async def _release(self, node: str, request: ImagesRequest) -> UsersResponse:
+        try:
+            users = await self._reconciler.reconcile(request.images[0].sha256, fresh=True)
+        finally:
+            for image in request.images:
+                self._catalog.held_until.pop(image.id, None)
+        return UsersResponse(users=tuple(users))
+
+
+def _refuse(image: Image, responses: dict[Node, UsersResponse], others: Sequence[User]) -> None:
+    users = {*others, *(User(name, node) for node, one in responses.items() for name in one.users)}
+    backing = {user for response in responses.values() for user in response.backing_users}
+    if users or backing:
+        raise ImageInUseError.of(image.name, sorted(map(str, users)) or sorted(backing))

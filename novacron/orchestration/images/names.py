@@ -1,0 +1,163 @@
+"""Gives a new image a name that means no other content in the cluster.
+
+Without a quorum, a name is checked against the last known state and the nodes that answer. Duplicates that
+arise so, or come from an older release, stay reachable as ``NAME@NODE``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections import ChainMap
+from collections.abc import AsyncIterator, Sequence
+from itertools import count
+from typing import TYPE_CHECKING
+
+from novacron.cluster.state.errors import StateError
+from novacron.orchestration.images.catalog import (
+    COMMIT_ATTEMPTS,
+    Copy,
+    ImageCatalog,
+    Listed,
+    contended,
+)
+from novacron.orchestration.images.records import (
+    IMAGE_NAMES,
+    IMAGES,
+    STATE_TIMEOUT_SECONDS,
+    ImageContent,
+    ImageName,
+)
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Image
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+
+log = logging.getLogger("novacron.orchestration")
+
+
+class ClusterImageNames:
+    """Implements :class:`novacron.orchestration.vms.images.ImageNames`."""
+
+    def __init__(self, inventory: Inventory, catalog: ImageCatalog) -> None:
+        self._inventory = inventory
+        self._catalog = catalog
+
+    def check(self, name: str, pool: str) -> None:
+        for image in self._inventory.images.values():
+            if image.name.lower() == name.lower() and not self._is_adopted(image, pool):
+                raise _taken_here(image)
+
+    def imported_already(self, image: Image) -> Image | None:
+        for known in self._inventory.images.values():
+            same = (known.name.lower(), known.sha256, known.kind) == (
+                image.name.lower(),
+                image.sha256,
+                image.kind,
+            )
+            if same and self._is_adopted(known, image.pool):
+                return known
+        return None
+
+    def _is_adopted(self, image: Image, pool: str) -> bool:
+        file = self._catalog.file(image)
+        return image.pool == pool and file is not None and file.importer != self._catalog.own.name
+
+    @contextlib.asynccontextmanager
+    async def claimed(self, image: Image, *, exact: bool) -> AsyncIterator[Image]:
+        collections = await self._catalog.connected()
+        listed = await self._catalog.ask_hosts()
+        try:
+            for number in count(1):
+                name = image.name if number == 1 else f"{image.name[:58]}-{number}"
+                named = image.model_copy(update={"name": name})
+                if conflict := self._local_conflict(named):
+                    if exact:
+                        raise conflict
+                    continue
+                self._catalog.arriving[image.id] = named
+                rivals, collections = await self._claim(collections, named, listed)
+                if not rivals:
+                    break
+                if exact:
+                    raise _taken_elsewhere(rivals)
+            yield named
+        finally:
+            self._catalog.arriving.pop(image.id, None)
+            self._catalog.outdate(image.sha256)
+
+    def _local_conflict(self, image: Image) -> VmConflictError | None:
+        """A node's records have each name once."""
+        for known in (*self._inventory.images.values(), *self._catalog.arriving.values()):
+            if known.name.lower() == image.name.lower() and known.id != image.id:
+                return _taken_here(known)
+        return None
+
+    async def _claim(
+        self, collections: Collections | None, image: Image, listed: Listed
+    ) -> tuple[Sequence[Copy], Collections | None]:
+        """The copies that keep *image* from its name, and *collections* unless they have no quorum."""
+        if collections is not None:
+            try:
+                return await self._commit_claim(collections, image, listed), collections
+            except StateError as exc:
+                log.warning("the image name %s is not reserved in the cluster: %s", image.name, exc)
+        return _rivals(image, self._catalog.copies(listed, importing=True)), None
+
+    async def _commit_claim(
+        self, collections: Collections, image: Image, listed: Listed
+    ) -> Sequence[Copy]:
+        key, within = image.name.lower(), STATE_TIMEOUT_SECONDS
+        for _ in range(COMMIT_ATTEMPTS):
+            claim, claimed_at = await collections.read(IMAGE_NAMES, key, within=within)
+            stored, stored_at = await collections.read(IMAGES, image.sha256, within=within)
+            content = stored or ImageContent()
+            view = collections.view(IMAGES)
+            # Images that an upgrade has published have no record in the collection of names.
+            hashes = {sha256 for sha256, one in view.items() if key in one.names()}
+            hashes |= {claim.sha256} if claim else set()
+            current = {one: await self._catalog.read(one) for one in hashes - {image.sha256}}
+            contents = ChainMap({image.sha256: content}, current, dict(view))
+            copies = self._catalog.copies(listed, contents=contents, importing=True)
+            if rivals := _rivals(image, copies):
+                return rivals
+            file = self._catalog.new_file(image).changed(state="importing")
+            content = content.model_copy(update={"files": content.files | {image.id: file}})
+            if await collections.commit(
+                [IMAGE_NAMES.expect(key, claimed_at), IMAGES.expect(image.sha256, stored_at)],
+                [
+                    IMAGE_NAMES.put(key, ImageName(sha256=image.sha256)),
+                    IMAGES.put(image.sha256, content),
+                ],
+                within=within,
+            ):
+                return ()
+        raise contended()
+
+
+def _rivals(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
+    """One more copy of a content that has the name already adds no meaning to it."""
+    named = [
+        copy
+        for copy in copies
+        if copy.image.name.lower() == image.name.lower() and copy.image.id != image.id
+    ]
+    return () if any(copy.image.sha256 == image.sha256 for copy in named) else named
+
+
+def _taken_here(image: Image) -> VmConflictError:
+    return VmConflictError(
+        f"there is an image {image.name} already",
+        remedy=f"give another name with --name; `novacron image show {image.name}` shows that one",
+    )
+
+
+def _taken_elsewhere(rivals: Sequence[Copy]) -> VmConflictError:
+    name, nodes = rivals[0].image.name, ", ".join(sorted({copy.node.name for copy in rivals}))
+    return VmConflictError(
+        f"there is an image {name} already",
+        why=f"it has another content, on {nodes}",
+        remedy=f"give another name with --name, or delete that one: novacron image delete {name}",
+    )

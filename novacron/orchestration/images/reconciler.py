@@ -1,0 +1,244 @@
+"""Keeps this node's images and the cluster's records of them in agreement.
+
+A deletion only marks a file. Each node that has it checks its own uses once more, and releases it; the last
+to release a file of a shared pool removes it. A node that finds a use cancels the deletion. So a VM never
+loses its image, even one that was created on a node without a quorum.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.cluster.state.errors import StateError
+from novacron.errors import NovaCronError
+from novacron.orchestration.images.catalog import ImageCatalog
+from novacron.orchestration.images.records import (
+    IMAGES,
+    POOLS,
+    ImageContent,
+    ImageFile,
+    MountedPool,
+    NodePools,
+)
+from novacron.orchestration.vms.images import ImageInUseError, Images
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.spec import Image
+from novacron.vm.storage import images
+from novacron.vm.storage.pools import Pool, Pools
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+
+log = logging.getLogger("novacron.orchestration")
+
+FIRST_RETRY_SECONDS: Final = 1.0
+LONGEST_RETRY_SECONDS: Final = 8.0
+
+
+class ImageReconciler:
+    def __init__(
+        self, inventory: Inventory, pools: Pools, local: Images, catalog: ImageCatalog
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._local = local
+        self._catalog = catalog
+        self._lock = trio.Lock()
+        self._adopting = trio.Lock()
+
+    async def run(self, collections: Collections) -> None:
+        catalog = self._catalog
+        collections.subscribe(IMAGES, catalog.outdate)
+        collections.subscribe_reload(catalog.outdate_all)
+        try:
+            await collections.synchronized.wait()
+            catalog.outdate_all()
+            delay_seconds = FIRST_RETRY_SECONDS
+            while True:
+                if failed := await self._reconcile_each(await catalog.take_outdated()):
+                    await trio.sleep(delay_seconds)
+                    delay_seconds = min(LONGEST_RETRY_SECONDS, 2 * delay_seconds)
+                    catalog.outdate(*failed)
+                else:
+                    delay_seconds = FIRST_RETRY_SECONDS
+                    # Last: from then on other nodes rely on the published images alone.
+                    self._publish_pools(collections)
+        finally:
+            collections.unsubscribe(catalog.outdate)
+            collections.unsubscribe(catalog.outdate_all)
+
+    async def _reconcile_each(self, hashes: set[str]) -> set[str]:
+        """The hashes that wait for a quorum. A pool that returns outdates all."""
+        while hashes:
+            sha256 = hashes.pop()
+            try:
+                await self.reconcile(sha256)
+            except StateError as exc:
+                log.debug("the images of this node are not published yet: %s", exc)
+                return {sha256, *hashes}
+            except (NovaCronError, OSError) as exc:
+                log.warning("cannot update the image %s: %s", sha256[:12], exc)
+        return set()
+
+    def _publish_pools(self, collections: Collections) -> None:
+        own = self._catalog.own
+        pools = tuple(
+            MountedPool(name=pool.name, id=self._pools.status(pool).id, shared=pool.shared)
+            for pool in self._pools.all()
+        )
+        record = NodePools(node_name=own.name, pools=pools)
+        if collections.view(POOLS).get(own.id) != record:
+            collections.publish(POOLS, own.id, lambda old: record)
+
+    async def reconcile(self, sha256: str, *, fresh: bool = False) -> list[str]:
+        """Returns the users for which this node has cancelled a deletion.
+
+        Args:
+          fresh: Read the record, since the local copy may lag.
+
+        Raises NovaCronError: there is no quorum, or a pool is absent.
+        """
+        async with self._lock:
+            content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
+            if fresh or any(file.state == "deleting" for file in content.files.values()):
+                content = await self._catalog.read(sha256)
+            for file in content.files.values():
+                if file.state == "ready":
+                    await self._adopt(file)
+            files = dict(content.files)
+            self._register(sha256, files)
+            if files != content.files:
+                content = await self._catalog.change(sha256, partial(self._register, sha256))
+            users: list[str] = []
+            for file in content.files.values():
+                if file.state == "deleting":
+                    users += await self._release(file)
+            return users
+
+    # --- Publishing ------------------------------------------------------------------------------
+
+    def _register(self, sha256: str, files: dict[str, ImageFile]) -> None:
+        own = self._catalog.own
+        for image in self._inventory.images.values():
+            if image.sha256 != sha256:
+                continue
+            file = files.get(image.id) or self._catalog.new_file(image)
+            if file.state != "deleting":
+                pool_id = self._catalog.pool_id(image)
+                # Nodes whose configurations differ must not overwrite each other for ever.
+                if file.nodes.keys() != {own.id}:
+                    pool_id = file.pool_id or pool_id
+                nodes = file.nodes | {own.id: own.name}
+                files[image.id] = file.changed(state="ready", nodes=nodes, pool_id=pool_id)
+        for id, file in list(files.items()):
+            if own.id not in file.nodes or id in self._inventory.images:
+                continue
+            # A node that has lost its records adopts a shared image again.
+            gone = file.state == "importing" or (file.state == "ready" and not file.pool_id)
+            if gone and id not in self._catalog.arriving:
+                self._leave(id, files)
+
+    def _leave(self, id: str, files: dict[str, ImageFile]) -> None:
+        if file := files.get(id):
+            nodes = {
+                node: name for node, name in file.nodes.items() if node != self._catalog.own.id
+            }
+            # The record of a deleted shared file stays until some node has removed the file.
+            if nodes or (file.pool_id and file.state == "deleting"):
+                files[id] = file.changed(nodes=nodes)
+            else:
+                del files[id]
+
+    # --- Shared pools ----------------------------------------------------------------------------
+
+    async def use_in_place(self, sha256: str, id: str) -> None:
+        """Adopt an image that another node has on record, if it is in a pool that this node shares."""
+        if id in self._inventory.images or not any(pool.shared for pool in self._pools.all()):
+            return
+        content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
+        if id not in content.files:
+            with contextlib.suppress(StateError):
+                content = await self._catalog.read(sha256)
+        if (file := content.files.get(id)) and file.state != "deleting":
+            await self._adopt(file)
+
+    async def _adopt(self, file: ImageFile) -> None:
+        id, arriving = file.image.id, self._catalog.arriving
+        if not file.pool_id or id in self._inventory.images:
+            return
+        pool = await self._mounted(file.pool_id)
+        if pool is None or not await self._pools.in_thread(pool, partial(_has_file, file.image)):
+            return
+        with trio.CancelScope(shield=True):
+            async with self._adopting:
+                if id in self._inventory.images or id in arriving:
+                    return
+                name = file.image.name
+                known = (*self._inventory.images.values(), *arriving.values())
+                if any(one.name.lower() == name.lower() for one in known):
+                    name = f"{name[:54]}-{id[:8]}"
+                arriving[id] = file.image.model_copy(update={"name": name, "pool": pool.name})
+                try:
+                    await self._inventory.save_image(arriving[id])
+                finally:
+                    del arriving[id]
+
+    async def _mounted(self, pool_id: str) -> Pool | None:
+        for pool in self._pools.all():
+            # The importer may have given it its identity a moment ago.
+            if pool.shared and self._pools.status(pool).state == "new":
+                await self._pools.refresh(pool)
+        found = self._catalog.shared_pool(pool_id)
+        return None if found is None or self._pools.absent([found.name]) else found
+
+    # --- Deleting --------------------------------------------------------------------------------
+
+    async def _release(self, file: ImageFile) -> list[str]:
+        own, id, sha256 = self._catalog.own.id, file.image.id, file.image.sha256
+        image = self._inventory.images.get(id)
+        try:
+            if image is not None and not file.pool_id:
+                await self._local.delete(id)
+            elif image is not None or own in file.nodes:
+                await self._local.release(image or file.image)
+            if own in file.nodes:
+                left = await self._catalog.change(sha256, partial(self._leave, id))
+                if id not in left.files:
+                    return []
+                file = left.files[id]
+            released = self._catalog.members().isdisjoint(file.nodes)
+            if file.state == "deleting" and file.pool_id and released:
+                await self._remove(file)
+        except ImageInUseError as exc:
+            log.warning("the deletion of an image is cancelled: %s", exc.what)
+            await self._catalog.change(sha256, partial(self._restore, id))
+            return list(exc.users)
+        return []
+
+    async def _remove(self, file: ImageFile) -> None:
+        """No member needs it any more."""
+
+        def forget(files: dict[str, ImageFile]) -> None:
+            files.pop(file.image.id, None)
+
+        if pool := await self._mounted(file.pool_id):
+            image = file.image.model_copy(update={"pool": pool.name})
+            async with self._pools.changing(pool):
+                if users := await self._local.backing_users(image):
+                    raise ImageInUseError.of(image.name, users)
+                await images.remove(pool, image.id)
+            await self._catalog.change(image.sha256, forget)
+
+    def _restore(self, id: str, files: dict[str, ImageFile]) -> None:
+        if file := files.get(id):
+            own = self._catalog.own
+            files[id] = file.changed(state="ready", nodes=file.nodes | {own.id: own.name})
+
+
+def _has_file(image: Image, pool: Pool) -> bool:
+    return pool.place(images.image_file(image)).is_file()

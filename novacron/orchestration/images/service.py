@@ -1,0 +1,86 @@
+"""The parts of the cluster's images, put together."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from novacron.orchestration.events import Events
+from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.images.catalog import ImageCatalog
+from novacron.orchestration.images.deletion import ImageDeletion
+from novacron.orchestration.images.reconciler import ImageReconciler
+from novacron.orchestration.images.records import IMAGES
+from novacron.orchestration.images.survey import ImageSurvey
+from novacron.orchestration.images.uses import VM, ImageUses
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.vms.images import Images
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.storage.pools import Pools
+
+if TYPE_CHECKING:
+    from novacron.cluster.state.component import State
+
+
+class ClusterImages:
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        events: Events,
+        local: Images,
+        catalog: ImageCatalog,
+        uses: ImageUses,
+        forwarder: Forwarder,
+        peers: Peers,
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._events = events
+        self._uses = uses
+        self.catalog = catalog
+        self.reconciler = ImageReconciler(inventory, pools, local, catalog)
+        self.survey = ImageSurvey(inventory, catalog, uses, forwarder)
+        self.deletion = ImageDeletion(
+            inventory, pools, local, catalog, self.reconciler, self.survey, forwarder, peers
+        )
+
+    async def run(self, state: State | None) -> None:
+        if state is None:
+            return
+        collections = await self.catalog.connect(state)
+        position = self._events.number - 1
+        self._uses.start(collections)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.reconciler.run, collections)
+                nursery.start_soon(self._follow_events, position)
+                while True:
+                    await self._pools.wait_changed()
+                    self.catalog.outdate_all()
+        finally:
+            self._uses.stop(collections)
+
+    async def _follow_events(self, position: int) -> None:
+        while True:
+            await self._events.wait_past(position)
+            if self._events.lost(position):
+                self._uses.publish_all()
+                self.catalog.outdate_all()
+            for event in self._events.since(position, "vm,image", None):
+                if event.kind == "vm":
+                    self._uses.changed(VM, event.subject)
+                elif image := self._inventory.images.get(event.subject):
+                    self.catalog.outdate(image.sha256)
+                else:
+                    contents = self.catalog.view(IMAGES).items()
+                    self.catalog.outdate(
+                        *(key for key, one in contents if event.subject in one.files)
+                    )
+            position = self._events.number - 1
+
+    def pool_nodes(self, pool_id: str | None) -> list[str]:
+        """The names of the nodes that have the pool with this identity, which is one of this node."""
+        own = self.catalog.own
+        return sorted((self.catalog.mounters(pool_id or "") | {own.id: own.name}).values())

@@ -1,0 +1,119 @@
+"""The images of the cluster as they are now: nodes that answer are asked, the records speak for the rest."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from pydantic import ValidationError
+
+from novacron.component import JsonObject
+from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.images.catalog import Copy, ImageCatalog, grouped, qualified, resolve
+from novacron.orchestration.images.uses import VM, ImageUses
+from novacron.orchestration.peers import Node
+from novacron.orchestration.requests import ListImages
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.record import Record
+from novacron.security import Principal
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.spec import Image
+
+
+class User(Record):
+    name: str
+    node: Node
+    is_vm: bool = True
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.node.name})"
+
+
+class Found(Record):
+    copies: Sequence[Copy]
+    users: Mapping[str, set[User]]
+    """By image id."""
+    answered: set[str]
+    """The ids of the other nodes that have listed their images."""
+
+    def users_of(self, copies: Sequence[Copy]) -> list[User]:
+        return sorted({user for copy in copies for user in self.users.get(copy.image.id, ())})
+
+
+class ImageSurvey:
+    def __init__(
+        self, inventory: Inventory, catalog: ImageCatalog, uses: ImageUses, forwarder: Forwarder
+    ) -> None:
+        self._inventory = inventory
+        self._catalog = catalog
+        self._uses = uses
+        self._forwarder = forwarder
+
+    async def ask(self, principal: Principal) -> Found:
+        await self._catalog.connected()
+        listed: dict[Node, list[Image]] = {}
+        users: dict[str, set[User]] = {}
+        for node, answer in await self._forwarder.ask_each("image.list", ListImages(), principal):
+            try:
+                images = [Image.model_validate(one | {"file": ""}) for one in answer["images"]]
+            except ValidationError:
+                continue  # A later release with a new kind of image.
+            listed[node] = images
+            for one in answer["images"]:
+                users.setdefault(one["id"], set()).update(User(vm, node) for vm in one["used_by"])
+        known = {(node.id, image.id) for node, images in listed.items() for image in images}
+        for key, use in self._uses.everywhere().items():
+            user = User(use.user, Node(use.node, use.node_name), key.startswith(f"{VM}/"))
+            for id in use.images:
+                if not user.is_vm or (use.node, id) not in known:
+                    users.setdefault(id, set()).add(user)
+        return Found(self._catalog.copies(listed), users, {node.id for node in listed})
+
+    def group(self, reference: str, found: Found) -> list[Copy]:
+        """All copies of the image that *reference* means. Raises VmNotFoundError, VmInvalidError."""
+        try:
+            meant = resolve(reference, found.copies)
+        except VmNotFoundError:
+            # This node's record of a duplicate has a name of its own.
+            names = {one.name.lower(): one.id for one in self._inventory.images.values()}
+            if reference.lower() not in names:
+                raise
+            meant = resolve(names[reference.lower()], found.copies)
+        return next(group for group in grouped(found.copies) if meant[0] in group)
+
+    async def list_all(self, request: ListImages, principal: Principal) -> JsonObject:
+        found = await self.ask(principal)
+        return {
+            "images": [
+                self._view(group, found)
+                for group in grouped(found.copies)
+                if request.kind in (None, group[0].image.kind)
+                and request.sha256 in (None, group[0].image.sha256)
+            ]
+        }
+
+    async def view(self, reference: str, principal: Principal) -> JsonObject:
+        found = await self.ask(principal)
+        return self._view(self.group(reference, found), found)
+
+    def _view(self, group: Sequence[Copy], found: Found) -> JsonObject:
+        users, members = found.users_of(group), self._catalog.members()
+        files: dict[str, JsonObject] = {}
+        for copy in group:
+            empty = {
+                "id": copy.image.id,
+                "pool": copy.image.pool,
+                "shared": copy.shared,
+                "nodes": [],
+            }
+            file = files.setdefault(copy.image.id, empty)
+            if copy.node.id in members:
+                file["nodes"] = sorted([*file["nodes"], copy.node.name])
+        # One that only a host's report has named lacks the details.
+        image = next((copy.image for copy in group if copy.image.pool), group[0].image)
+        return image.model_dump(exclude={"file"}) | {
+            "reference": qualified(group, found.copies),
+            "nodes": sorted({name for file in files.values() for name in file["nodes"]}),
+            "copies": list(files.values()),
+            "used_by": sorted({user.name for user in users if user.is_vm}),
+            "uses": [str(user) for user in users],
+        }

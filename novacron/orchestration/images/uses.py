@@ -1,0 +1,132 @@
+"""Publishes which images each VM, replica and trash folder of this node needs.
+
+The records speak for a node that is down; one that answers is asked. A VM's record is stored under its id,
+so the node that takes it over replaces it. A change of one VM costs at most one write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from novacron.orchestration.images.catalog import ImageCatalog
+from novacron.orchestration.images.records import IMAGE_USES, ImageUse
+from novacron.orchestration.vms.inventory import Inventory, images_of
+from novacron.orchestration.vms.trash.entries import entries_of_folder
+from novacron.orchestration.vms.trash.store import TrashStore
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+
+VM: Final = "vm"
+TRASH: Final = "trash"
+REPLICA: Final = "replica"
+
+
+class ReplicaImages(Protocol):
+    on_change: list[Callable[[str], None]]
+
+    def ids(self) -> Iterable[str]:
+        """Of the VMs that have a replica here."""
+
+    def needs(self, vm_id: str) -> tuple[str, set[str]]:
+        """The VM's name, and the hashes of the images that its replica needs."""
+
+
+class ImageUses:
+    def __init__(
+        self,
+        inventory: Inventory,
+        trash: TrashStore,
+        replicas: ReplicaImages,
+        catalog: ImageCatalog,
+    ) -> None:
+        self._inventory = inventory
+        self._trash = trash
+        self._replicas = replicas
+        self._catalog = catalog
+        self._published: dict[str, ImageUse] = {}
+        trash.on_change.append(partial(self.changed, TRASH))
+        replicas.on_change.append(partial(self.changed, REPLICA))
+
+    def everywhere(self) -> dict[str, ImageUse]:
+        """By key: this node's as they are, the others as they were published."""
+        own, members = self._catalog.own.id, self._catalog.members()
+        others = {
+            key: use
+            for key, use in self._catalog.view(IMAGE_USES).items()
+            if use.node != own and use.node in members
+        }
+        return others | {key: use for key in self._keys() if (use := self._use(key))}
+
+    def _keys(self) -> list[str]:
+        return [
+            *(self._key(VM, id) for id in self._inventory.machines),
+            *(self._key(TRASH, id) for id in self._trash.folders),
+            *(self._key(REPLICA, id) for id in self._replicas.ids()),
+        ]
+
+    def _key(self, kind: str, id: str) -> str:
+        return f"{kind}/{id}" if kind == VM else f"{kind}/{id}/{self._catalog.own.id}"
+
+    def _use(self, key: str) -> ImageUse | None:
+        kind, id, *_ = key.split("/")
+        user, ids = "", set[str | None]()
+        if kind == VM and (vm := self._inventory.machines.get(id)):
+            user, ids = vm.name, images_of(vm)
+        elif kind == TRASH and (folder := self._trash.folders.get(id)) and folder.vm:
+            entries = ", ".join(entry.id[:8] for entry in entries_of_folder(folder))
+            user, ids = f"the trash entry {entries}", images_of(folder.vm)
+        elif kind == REPLICA:
+            name, hashes = self._replicas.needs(id)
+            user = f"the replica of {name}"
+            ids = {one.id for one in self._inventory.images.values() if one.sha256 in hashes}
+        if not (images := tuple(sorted(filter(None, ids)))):
+            return None
+        own = self._catalog.own
+        return ImageUse(user=user, node=own.id, node_name=own.name, images=images)
+
+    # --- Publishing ------------------------------------------------------------------------------
+
+    def start(self, collections: Collections) -> None:
+        collections.subscribe(IMAGE_USES, self._record_changed)
+        collections.subscribe_reload(self.publish_all)
+        self.publish_all()
+
+    def stop(self, collections: Collections) -> None:
+        collections.unsubscribe(self._record_changed)
+        collections.unsubscribe(self.publish_all)
+
+    def changed(self, kind: str, id: str) -> None:
+        """The VM, trash folder or replica with this id was added, changed or removed."""
+        if self._catalog.collections is not None:
+            key = self._key(kind, id)
+            if (use := self._use(key)) != self._published.get(key):
+                self._publish(key, use)
+
+    def publish_all(self) -> None:
+        view, own = self._catalog.view(IMAGE_USES), self._catalog.own.id
+        for key in {*self._keys(), *(key for key, use in view.items() if use.node == own)}:
+            self._publish(key, self._use(key))
+
+    def _record_changed(self, key: str) -> None:
+        # The other end of a migration or fail-over has deleted what it had written over this node's.
+        if key in self._published and key not in self._catalog.view(IMAGE_USES):
+            self._publish(key, self._published[key])
+
+    def _publish(self, key: str, use: ImageUse | None) -> None:
+        collections = self._catalog.collections
+        assert collections is not None
+        # A publication that is pending must be replaced, even if the view agrees with *use*.
+        unchanged = self._published.get(key) in (None, use)
+        if use is None:
+            self._published.pop(key, None)
+        else:
+            self._published[key] = use
+        if not unchanged or collections.view(IMAGE_USES).get(key) != use:
+            collections.publish(IMAGE_USES, key, partial(self._replace, use))
+
+    def _replace(self, use: ImageUse | None, old: ImageUse | None) -> ImageUse | None:
+        foreign = old is not None and old.node != self._catalog.own.id
+        return old if use is None and foreign else use

@@ -1,0 +1,204 @@
+"""Images are the cluster's: their names, the shared pools, and their uses on every node."""
+
+import pytest
+import trio
+
+from novacron.api.operations.answers import ClusterImage
+from novacron.cluster.state.errors import StateAwayError
+from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES
+from novacron.orchestration.requests import DeleteVm
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+from tests.orchestration.hosts import ended, until
+from tests.orchestration.images.conftest import (
+    ANN,
+    created,
+    deleted,
+    files,
+    imported,
+    listed,
+    start_import,
+)
+
+
+async def delete_vm(parts, name):
+    await ended(parts, await parts.machines.delete(DeleteVm(vm=name), "test"))
+
+
+def states(parts):
+    contents = parts.image_catalog.view(IMAGES).values()
+    return [file.state for content in contents for file in content.files.values()]
+
+
+async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        iso = await imported(a, "setup", kind="iso", pool="team")
+        box = await created(b, "box", iso="setup", pool="team", on_node_loss="restart")
+        assert iso["id"] in {disk.image for disk in box.disks}
+        assert await imported(b, "setup", kind="iso", pool="team") == iso
+        with pytest.raises(VmConflictError, match=r"image setup is in use by box \(b\)"):
+            await a.swarm.cluster_images.deletion.delete_here("setup", ANN)
+        await site.stop("a")
+        del site.board.nodes["a"]
+        c = await site.start("c")
+        await created(c, "box-2", iso="setup", pool="team")
+        assert (files(b), files(c), len(files(c, "team"))) == ([], [], 1)
+        pool_id = c.pools.status(c.pools.get("team")).id
+        await until(lambda: c.swarm.cluster_images.pool_nodes(pool_id) == ["b", "c"])
+        view = ClusterImage.model_validate((await listed(c))["setup"])
+        assert (view.nodes, view.uses) == (["b", "c"], ["box (b)", "box-2 (c)"])
+        await delete_vm(b, "box")
+        await delete_vm(c, "box-2")
+        await deleted(b, "setup")
+        assert (files(b, "team"), b.inventory.images, c.inventory.images) == ([], {}, {})
+        views = [b.image_catalog.view(one) for one in (IMAGES, IMAGE_NAMES, IMAGE_USES)]
+        await until(lambda: not any(views))
+
+
+@pytest.mark.slow
+async def test_a_node_that_is_down_keeps_its_uses_and_deletes_its_copy_later(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        for name in ("used", "unused"):
+            await imported(a, name, name.encode())
+            await created(b, name, image=name)
+        await delete_vm(b, "unused")
+        uses = a.image_catalog.view(IMAGE_USES)
+        await until(lambda: len(uses) == 1 and states(a) == ["ready"] * 4)
+        await site.stop("b")
+        assert (await listed(a))["used"]["nodes"] == ["a", "b"]
+        with pytest.raises(VmConflictError, match=r"image used is in use by used \(b\)"):
+            await deleted(a, "used")
+        await deleted(a, "unused")
+        assert (list(await listed(a)), len(files(a)), len(files(b))) == (["used"], 1, 2)
+        await imported(a, "unused", b"another content")
+        b = await site.start("b")
+        await until(lambda: len(files(b)) == 1)
+        assert list(await listed(b)) == ["unused", "used"]
+
+
+async def test_a_vm_created_without_a_quorum_cancels_the_deletion_of_its_image(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        await imported(a, "setup", kind="iso", pool="team")
+        await until(lambda: b.inventory.images)
+        await site.stop("b")
+        await deleted(a, "setup")
+        assert (await listed(a), len(files(a, "team"))) == ({}, 1)
+        await site.stop("a")
+        b = await site.start("b", quorum=False)
+        await created(b, "box", iso="setup", pool="team")
+        with pytest.raises(StateAwayError, match="needs a quorum"):
+            await deleted(b, "setup")
+        await site.stop("b")
+        a, b = await site.start("a"), await site.start("b")
+        await until(lambda: a.inventory.images)
+        assert (await listed(a))["setup"]["uses"] == ["box (b)"]
+
+
+@pytest.mark.parametrize("pool", ["local", "team"])
+async def test_either_a_deletion_or_a_concurrent_create_succeeds(open_site, pool):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        for number, step in enumerate(("operation.call", "image.hold", "image.release")):
+            name = f"image-{number}"
+            await imported(a, name, name.encode(), kind="iso", pool=pool)
+            if pool == "local":
+                await imported(b, name, name.encode(), kind="iso")
+            ask, outcomes = site.board.nodes["a"].ask, {}
+
+            async def create_first(node, method, body, *, step=step, name=name, **more):
+                if method == step and "create" not in outcomes:  # noqa: B023
+                    outcomes["create"] = await succeeds(created(b, name, iso=name))  # noqa: B023
+                return await ask(node, method, body, **more)  # noqa: B023
+
+            site.board.nodes["a"].ask = create_first
+            outcomes["delete"] = await succeeds(deleted(a, name))
+            site.board.nodes["a"].ask = ask
+            assert outcomes == {
+                "create": step != "image.release",
+                "delete": step == "image.release",
+            }
+            assert (name in await listed(a)) == outcomes["create"]
+
+
+async def succeeds(call):
+    try:
+        await call
+    except VmError:
+        return False
+    return True
+
+
+async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        ends = {}
+
+        async def attempt(parts, content):
+            ends[content] = await parts.tasks.ended((await start_import(parts, "Base", content)).id)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(attempt, a, b"1")
+            nursery.start_soon(attempt, b, b"2")
+        assert sorted(task.state for task in ends.values()) == ["done", "failed"]
+        loser, content = (b, b"1") if ends[b"1"].state == "done" else (a, b"2")
+        assert files(loser) == []
+        await imported(loser, "base", content)
+        assert [image["nodes"] for image in (await listed(a)).values()] == [["a", "b"]]
+        await imported(a, "image", b"3")
+        assert (await imported(b, "", b"4"))["name"] == "image-2"
+
+
+async def test_duplicates_of_an_older_release_stay_reachable(open_site):
+    async with open_site() as site:
+        first = await imported(await site.start("a", older=True), "base", b"1", pool="team")
+        await site.stop("a")
+        second = await imported(await site.start("b", older=True), "base", b"2", pool="team")
+        await site.stop("b")
+        a, b = await site.start("a"), await site.start("b")
+        await until(lambda: len(a.inventory.images) == len(b.inventory.images) == 2)
+        assert set(await listed(a)) == {"base@a", "base@b"}
+        with pytest.raises(VmInvalidError, match="base@a, base@b"):
+            await created(a, "web", image="base")
+        with pytest.raises(VmInvalidError, match="base@a, base@b"):
+            await deleted(a, "base")
+        assert (await created(a, "web", image="base@b")).disks[0].image == second["id"]
+        assert await deleted(b, "BASE@a") == {"deleted": first["id"]}
+        assert list(await listed(a)) == ["base"]
+
+
+async def test_the_names_and_uses_of_an_older_node_count(open_site):
+    async with open_site() as site:
+        a, old = await site.start("a"), await site.start("old", older=True)
+        await imported(old, "base")
+        taken = await a.tasks.ended((await start_import(a, "base", b"2")).id)
+        assert taken.error["why"] == "it has another content, on old"
+        await created(old, "web", image="base")
+        await created(a, "db", image="base")
+        await delete_vm(a, "db")
+        with pytest.raises(VmConflictError, match=r"in use by web \(old\)"):
+            await deleted(a, "base")
+        await delete_vm(old, "web")
+        await deleted(a, "base")
+        assert files(a) == files(old) == []
+        # As after a fail-over: the VM is there, the record of its ISO is not.
+        await imported(a, "setup", kind="iso", pool="team")
+        await old.inventory.save(await created(a, "box", iso="setup", pool="team"))
+        await a.inventory.drop(a.inventory.machine("box").id)
+        with pytest.raises(VmConflictError, match=r"in use by box \(old\)"):
+            await deleted(a, "setup")
+        await site.stop("old")
+        with pytest.raises(VmUnavailableError, match="old does not answer"):
+            await deleted(a, "setup")
+
+
+async def test_local_images_need_no_quorum_and_are_published_later(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a", quorum=False), await site.start("b")
+        await imported(a, "base")
+        await imported(a, "other", b"2")
+        await deleted(a, "other")
+        await created(b, "web", image="base")
+        site.engines["a"] += site.engines["b"]
+        await until(lambda: states(b) == ["ready"] * 2)
