@@ -34,7 +34,7 @@ log = logging.getLogger("novacron.api")
 
 HIGHEST: Final = Role.OPERATOR
 """The most that another node's word makes of a caller. All that is passed on takes no more, and a node
-with a stolen certificate makes nobody an administrator."""
+with a stolen certificate makes nobody an administrator. The one exception is reading what is ``gathered``: the audit log."""
 OUTCOME_TIMEOUT: Final = 2.0
 """Seconds to record how a change ended."""
 UNOPENED: Final = 64
@@ -45,13 +45,13 @@ _LONGEST: Final = 200
 
 class ForwardedCalls:
     """Args:
-    operations: Those with ``orchestrated`` are answered, and no others.
+    operations: Those with ``orchestrated`` or ``gathered`` are answered, and no others.
     """
 
     def __init__(
         self, operations: Iterable[Operation], streams: Streams, audit: AuditLog, peers: Peers
     ) -> None:
-        self._operations = {one.name: one for one in operations if one.orchestrated}
+        self._operations = {one.name: one for one in operations if one.orchestrated or one.gathered}
         self._stream_rows = {row.name: row for row in streams.rows()}
         self._streams = streams
         self._audit = audit
@@ -168,10 +168,12 @@ def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any,
         row = rows[body.name]
         request = row.request_record().model_validate(body.request)
         role = body.caller.role
+        if role.allows(HIGHEST) and not getattr(row, "gathered", False):
+            role = HIGHEST
         principal = Principal(
             body.caller.kind[:_LONGEST],
             body.caller.name[:_LONGEST],
-            HIGHEST if role.allows(HIGHEST) else role,
+            role,
             body.caller.resources,
         )
     except (KeyError, TypeError, ValueError, ValidationError) as exc:

@@ -408,10 +408,7 @@ class WatchTask(OfTask):
     version: int = Field(0, ge=0, description="The version that is known.")
 
 
-class FollowEvents(Request):
-    after: int | None = Field(
-        None, ge=0, description="Number of the last event that is known. Null: from now on."
-    )
+class _EventFilter(Request):
     kind: str | None = Field(
         None,
         pattern=r"^(vm|image|task|node)(,(vm|image|task|node)){0,3}$",
@@ -422,7 +419,29 @@ class FollowEvents(Request):
     )
 
 
+class FollowEvents(_EventFilter):
+    after: int | None = Field(
+        None, ge=0, description="Number of the last event that is known. Null: from now on."
+    )
+
+
 class ReadEvents(FollowEvents):
+    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for one.")
+
+
+class ReadClusterEvents(_EventFilter):
+    """A page of the events of all nodes."""
+
+    node: str | None = Field(
+        None, min_length=1, max_length=253, description="Only of the node with this name or id."
+    )
+    cursor: str | None = Field(
+        None,
+        max_length=14000,
+        pattern=r"^e(\.[0-9a-f]{12}-[0-9]{1,18})*$",
+        description="The `cursor` of the previous page. Null: begin with the oldest events that are kept.",
+    )
+    limit: int = Field(1000, ge=1, le=2048, description="How many at most.")
     wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for one.")
 
 

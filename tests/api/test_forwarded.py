@@ -180,7 +180,7 @@ async def test_all_machines_are_listed_with_their_nodes(pair: Pair) -> None:
         assert found["nodes"][0]["status"] == "unknown"
 
 
-async def test_tasks_of_all_nodes_are_listed_and_those_of_silent_ones_left_out(pair: Pair) -> None:
+async def test_tasks_of_all_nodes_are_listed_and_silent_ones_named(pair: Pair) -> None:
     pair.here.tasks.empty = False
     async with calling(pair.a, Role.VIEWER) as client:
         found = (await client.get("/api/v1/cluster/tasks")).json()
@@ -189,6 +189,9 @@ async def test_tasks_of_all_nodes_are_listed_and_those_of_silent_ones_left_out(p
         pair.board.broken = True
         found = (await client.get("/api/v1/cluster/tasks", params={"state": "active"})).json()
         assert (len(found["tasks"]), found["elsewhere"]) == (1, [])
+        for answer in found, (await client.get("/api/v1/cluster/trash")).json():
+            [missing] = answer["missing_nodes"]
+            assert (missing["name"], missing["reason"]) == ("b", "unreachable")
 
 
 async def test_a_console_and_a_port_are_reached_through_another_node(pair: Pair) -> None:
@@ -276,7 +279,10 @@ async def test_the_trash_of_another_node_is_listed_restored_and_purged(pair: Pai
     pair.there.trash.entries.append(entry)
     async with calling(pair.a, Role.OPERATOR) as client:
         assert (await client.get("/api/v1/trash")).json() == {"entries": []}
-        assert (await client.get("/api/v1/cluster/trash")).json() == {"entries": [entry]}
+        assert (await client.get("/api/v1/cluster/trash")).json() == {
+            "entries": [entry],
+            "missing_nodes": [],
+        }
         assert (await client.post("/api/v1/trash/3F2A/restore")).status_code == 202
         assert (await client.delete("/api/v1/trash/3f2a9c1e")).status_code == 202
     for action in ("trash.restore", "trash.purge"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -22,6 +23,8 @@ from tests.prerequisites import unavailable
 from tests.vm.launching import nothing_left
 
 MARKUP = """=1+1 <img src=x> "it's" &amp;"""
+NODE_CELLS = """[...document.querySelectorAll('td')].map((cell) => cell.innerText)
+    .filter((text) => /^node-.$/.test(text))"""
 
 
 @pytest.fixture
@@ -80,6 +83,14 @@ def done(browser: Browser, title: str) -> None:
     browser.run("document.querySelector('#notices [aria-label=Close]')?.click()")
 
 
+def show_only(browser: Browser, node: LocalNode) -> None:
+    browser.run(f"""{{
+        const filter = document.querySelector('select[aria-label=Node]');
+        [...filter].find((one) => one.text === {node.settings["system.name"]!r}).selected = true;
+        filter.dispatchEvent(new Event('change'));
+    }}""")
+
+
 def type_in_console(browser: Browser, line: str, answer: str) -> None:
     browser.see("connected", "serial-console")
     browser.type(line)
@@ -92,6 +103,15 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     hosts: Pair, browser: Browser, tmp_path: Path
 ) -> None:
     one, two = hosts
+    rule = {
+        "alert": "AlwaysOn",
+        "expr": "up > 0",
+        "labels": {"severity": "warning"},
+        "annotations": {"summary": MARKUP},
+    }
+    rules = tmp_path / "rules.yaml"
+    rules.write_text(json.dumps({"groups": [{"name": "ours", "rules": [rule]}]}))
+    two.settings["monitoring.alerts.rule_files"] = json.dumps([str(rules)])
     one.start()
     two.start(one)
     log_in(browser, one)
@@ -194,6 +214,25 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     done(browser, "Delete shop")
     browser.see("No machines yet")
     assert not two.ask("vms")["vms"]
+
+    for section, text in (("Events", "node-b vm shop"), ("Audit log", "node-b vm.delete success")):
+        visit(browser, section)
+        browser.see(text, "tbody")
+        browser.see("node-a", "tbody")
+        look(browser, f"cluster-{section.split()[0].lower()}")
+        show_only(browser, two)
+        browser.wait(f"{NODE_CELLS}.length > 0 && {NODE_CELLS}.every((name) => name === 'node-b')")
+    visit(browser, "Alerts")
+    browser.see("AlwaysOn node-b firing warning", "tbody")
+    browser.see(MARKUP, "tbody")
+    look(browser, "alerts")
+    show_only(browser, one)
+    browser.wait(f"!{NODE_CELLS}.includes('node-b')")
+    two.kill()
+    for section in ("Tasks", "Events", "Alerts", "Audit log"):
+        visit(browser, section)
+        browser.see("of node-b are missing", ".banner")
+    look(browser, "missing-node")
 
 
 def busy_link() -> PredictedLink:

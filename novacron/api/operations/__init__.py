@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.alerts import Alerts
 from novacron.api.operations.cluster import Cluster
+from novacron.api.operations.cluster_activity import ClusterActivity
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
 from novacron.api.operations.node import Node
@@ -52,6 +53,7 @@ _GROUPS = (
     Tasks,
     Node,
     Cluster,
+    ClusterActivity,
     Placement,
     Models,
     SharedState,

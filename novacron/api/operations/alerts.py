@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Alerts(Group):
-    @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList")
+    @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList", gathered=True)
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
         """The alerts of this node that fire or are pending, and how their delivery goes."""
         return await (await self._alerting()).view()

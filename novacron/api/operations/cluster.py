@@ -37,13 +37,16 @@ class Cluster(Group):
         """The tasks of all nodes: `tasks` are those of this node, as `GET /tasks` has them, `elsewhere` those of
         the others that answer, newest first."""
         orchestration = self._orchestration
-        others = await orchestration.forwarder.ask_each("task.list", request, caller.principal)
+        others, missing = await orchestration.forwarder.gather(
+            "task.list", request, caller.principal
+        )
         elsewhere = [
             {**task, "node": node.name} for node, answer in others for task in answer["tasks"]
         ]
         return {
             "tasks": list(orchestration.tasks.list(request.state)),
             "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
+            "missing_nodes": [one.view() for one in missing],
         }
 
     @operation(

@@ -53,6 +53,9 @@ class Operation(Record):
     send some."""
     orchestrated: bool = False
     """Whether it needs the records of machines, images and tasks, which are read after READY."""
+    gathered: bool = False
+    """Whether other nodes may ask for it, to show the whole cluster, although it is not ``orchestrated``. Only for
+    operations that change nothing and reveal no secret."""
 
     @property
     def status(self) -> int:

@@ -61,12 +61,45 @@ class OfNode(Request):
     )
 
 
-class ReadAudit(Request):
+class _AuditFilter(Request):
+    limit: int = Field(100, ge=1, le=500, description="How many at most.")
+    search: str = Field("", max_length=200, description="Words that each record holds.")
+    action: str = Field("", max_length=200, description="Only actions with this prefix.")
+    actor: str = Field("", max_length=200, description="Only actors with this prefix.")
+    outcome: str = Field(
+        "", pattern="^(started|success|denied|failure)?$", description="Only with this outcome."
+    )
+    since: float | None = Field(
+        None, ge=0, le=2**40, description="Only from then on, in seconds since the epoch."
+    )
+    until: float | None = Field(
+        None, ge=0, le=2**40, description="Only before then, in seconds since the epoch."
+    )
+
+
+class ReadAudit(_AuditFilter):
     """A page of the audit log."""
 
     before: int | None = Field(None, ge=1, description="Only records below this number.")
-    limit: int = Field(100, ge=1, le=500, description="How many at most.")
-    search: str = Field("", max_length=200, description="Words that each record holds.")
+
+
+class ReadCluster(Request):
+    """What all nodes have, or one."""
+
+    node: str | None = Field(
+        None, min_length=1, max_length=253, description="Only of the node with this name or id."
+    )
+
+
+class ReadClusterAudit(ReadCluster, _AuditFilter):
+    """A page of the audit logs of all nodes."""
+
+    cursor: str | None = Field(
+        None,
+        max_length=14000,
+        pattern=r"^a(\.[0-9a-f]{12}-[0-9]{1,18})*$",
+        description="The `cursor` of the previous page. Null: begin with the newest records.",
+    )
 
 
 class OfToken(Request):

@@ -21,14 +21,19 @@ class Trash(Group):
         """What restores, rollbacks, fail-overs and removals of disks have displaced on this node."""
         return await self._orchestration.trash.list()
 
-    @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read", answer="TrashList")
+    @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read", answer="ClusterTrash")
     async def of_cluster(self, caller: Caller, request: Nothing) -> JsonObject:
         """The trash of this node and of all others that answer."""
         orchestration = self._orchestration
         entries = list((await orchestration.trash.list())["entries"])
-        others = await orchestration.forwarder.ask_each("trash.list", request, caller.principal)
+        others, missing = await orchestration.forwarder.gather(
+            "trash.list", request, caller.principal
+        )
         entries += [entry for _, answer in others for entry in answer["entries"]]
-        return {"entries": sorted(entries, key=lambda entry: entry["created_at"])}
+        return {
+            "entries": sorted(entries, key=lambda entry: entry["created_at"]),
+            "missing_nodes": [one.view() for one in missing],
+        }
 
     @operation("trash.restore", "POST /trash/{entry}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreTrashEntry) -> JsonObject:

@@ -77,14 +77,23 @@ class Trust(Group):
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
         return {"shared": True, "append_only": not may_change, "anchors": entries}
 
-    @operation("audit.list", "GET /audit", action="audit.read", answer="AuditPage", forgiving=False)
+    @operation(
+        "audit.list",
+        "GET /audit",
+        action="audit.read",
+        answer="AuditPage",
+        forgiving=False,
+        gathered=True,
+    )
     async def audit(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
         """Records of this node's audit log, newest first: ask again with `next` as `before`."""
+        from novacron.security.audit.export import Selection
         from novacron.security.audit.pages import newest
 
         directory = self._services.security.audit.directory
+        selection = Selection(**request.model_dump(exclude={"before", "limit", "search"}))
         return await trio.to_thread.run_sync(
-            newest, directory, request.before, request.limit, request.search
+            newest, directory, request.before, request.limit, request.search, selection
         )
 
     def _peer_address(self) -> str:

@@ -171,6 +171,11 @@ def check_policy(operations: Iterable[Operation]) -> None:
                 f"no rule says who may do {operation.action}, which is what {operation.name} does",
                 remedy="add it to novacron/security/access/policy.py",
             )
+        if operation.gathered and rule.changes:
+            raise PolicyError(
+                f"{operation.name} changes something, and so may not be gathered by other nodes",
+                remedy="remove `gathered` from it",
+            )
         if (operation.method == "GET") == rule.changes:
             raise PolicyError(
                 f"the rule of {operation.action} and {operation.name} disagree on whether it changes"

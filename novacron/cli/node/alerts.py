@@ -6,6 +6,7 @@ import argparse
 
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.client import client_for
+from novacron.cli.cluster_wide import add_cluster_option, missing_notes, read_cluster
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.times import ago
@@ -20,13 +21,20 @@ def register(subparsers: Subparsers) -> None:
         "The alerts of a node, which evaluates the same rules as Prometheus would.",
         [("novacron alerts", "what fires now")],
     )
-    add_node_action(
+    listing = add_node_action(
         actions,
         "list",
         list_alerts,
         "list the alerts that fire or are pending",
         "List the alerts of a node with what to do, and the rules and receivers that do not work.",
-        [("novacron alerts list --json", "for scripts")],
+        [
+            ("novacron alerts list --cluster", "of all nodes"),
+            ("novacron alerts list --json", "for scripts"),
+        ],
+    )
+    add_cluster_option(listing, "alerts")
+    listing.add_argument(
+        "--node", dest="at_node", metavar="NODE", help="the alerts of this node, by name or id"
     )
     add_node_action(
         actions,
@@ -49,22 +57,28 @@ def register(subparsers: Subparsers) -> None:
 
 
 def list_alerts(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("alerts")
+    client, merged = client_for(args), args.all_nodes or args.at_node
+    answer = read_cluster(client, "alerts", {}) if merged else client.get("alerts")
     if args.json:
         print(as_json(answer))
         return 0
-    rows = [
-        [one["name"], one["state"], one["severity"], ago(one["since"]), one["summary"]]
-        for one in answer["alerts"]
-    ]
-    print(table(("alert", "state", "severity", "since", "summary"), rows) if rows else "no alerts")
+    columns = ("alert", *(["node"] if merged else []), "state", "severity", "since", "summary")
+    shown = [one | {"alert": one["name"], "since": ago(one["since"])} for one in answer["alerts"]]
+    rows = [[one[column] for column in columns] for one in shown]
+    none = "no alerts on the nodes that answered" if answer.get("missing_nodes") else "no alerts"
+    print(table(columns, rows) if rows else none)
     advice = [
         f"{one['name']}: {one['description']}" + (one["runbook"] and f" See {one['runbook']}")
         for one in answer["alerts"]
         if one["state"] == "firing" and one["description"]
     ]
-    failures = [f"{one['kind']}: {one['error']}" for one in answer["receivers"] if one["error"]]
-    if notes := dict.fromkeys([*advice, *answer["problems"], *failures]):
+    problems = [f"{one['node']}: {one['problem']}" if merged else one for one in answer["problems"]]
+    failures = [
+        (f"{one['node']}: " if merged else "") + f"{one['kind']}: {one['error']}"
+        for one in answer["receivers"]
+        if one["error"]
+    ]
+    if notes := dict.fromkeys([*missing_notes(answer, "alerts"), *advice, *problems, *failures]):
         print("", *map(cell, notes), sep="\n")
     return 0
 

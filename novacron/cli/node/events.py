@@ -1,4 +1,4 @@
-"""``novacron events``: what changed on a node."""
+"""``novacron events``: what changed on a node, or on all."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.cluster_wide import add_cluster_option, read_cluster, warn, warn_of_missing
 from novacron.cli.follower import POLL, Follower
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import Subparsers
@@ -20,6 +21,7 @@ HOLD = 5
 """Seconds that the node holds a call back while nothing happens."""
 _LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"
 """Of fixed widths: later rows are not known yet."""
+_HEADS = ("NUMBER", "TIME", "KIND", "NAME", "CHANGE")
 
 
 def register(subparsers: Subparsers) -> None:
@@ -33,6 +35,7 @@ def register(subparsers: Subparsers) -> None:
         "--json each is an object on a line, as REST and the WebSocket have it.",
         [
             ("novacron events --since 10m", "the last ten minutes"),
+            ("novacron events --cluster --watch", "of all nodes, and more as it comes"),
             ("novacron events web --watch", "all about web, and more as it comes"),
             ("novacron events --kind vm,task --after 1766078482113 --json", "go on in a script"),
         ],
@@ -47,7 +50,10 @@ def register(subparsers: Subparsers) -> None:
         metavar="KIND",
         help="only of vm, image, task or node; several with commas between",
     )
-    parser.add_argument("--after", type=int, default=0, metavar="N", help="only past this number")
+    # Each node has numbers of its own.
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("--after", type=int, default=0, metavar="N", help="only past this number")
+    add_cluster_option(scope, "events")
     parser.add_argument(
         "--since", type=moment, default=0.0, metavar="TIME", help="only since 08:12, or 10m ago"
     )
@@ -66,14 +72,16 @@ def register(subparsers: Subparsers) -> None:
 def show_events(args: argparse.Namespace) -> int:
     kinds = set(" ".join(args.kind).lower().replace(",", " ").split())
     filters = {"kind": ",".join(sorted(kinds)), "name": args.name}
+    if args.all_nodes:
+        return _show_cluster_events(args, filters)
     query = {"after": args.after} | {name: value for name, value in filters.items() if value}
-    follower = Follower(args, _say)
+    follower = Follower(args, warn)
     answer = follower.client.get(f"events?{urlencode(query)}", "list the events")
     if not args.json:
-        print(_LINE.format("NUMBER", "TIME", "KIND", "NAME", "CHANGE"))
+        print(_LINE.format(*_HEADS))
     while True:
         if answer["lost"] and query["after"]:
-            _say(
+            warn(
                 f"events after {query['after']} may be missing: the node restarted, or has dropped them"
             )
         for event in answer["events"]:
@@ -87,11 +95,34 @@ def show_events(args: argparse.Namespace) -> int:
         answer = follower.get(f"events?{urlencode(query)}")
 
 
+def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int:
+    follower = Follower(args, warn)
+    answer = read_cluster(follower.client, "events", query)
+    if not args.json:
+        print(f"{'NODE':<16}  {_LINE.format(*_HEADS)}")
+    missing: dict[str, str] = {}
+    while True:
+        before, missing = missing, {one["node_id"]: one["name"] for one in answer["missing_nodes"]}
+        gone = [one for one in answer["missing_nodes"] if one["node_id"] not in before]
+        warn_of_missing({"missing_nodes": gone}, "events")
+        for node_id in before.keys() - missing.keys():
+            warn(f"{before[node_id]} is no longer missing")
+        for name in answer["lost"]:
+            warn(f"events of {name} may be missing: it restarted, or has dropped them")
+        for event in answer["events"]:
+            if event["time"] >= args.since:
+                line = f"{cell(event['node']):<16}  {_line(event)}"
+                print(json.dumps(event) if args.json else line)
+        if not answer["more"]:
+            if not args.follow:
+                return 0
+            sys.stdout.flush()
+            time.sleep(POLL)
+        query.update(cursor=answer["cursor"], wait=HOLD if args.follow else 0)
+        answer = follower.patiently(lambda: read_cluster(follower.client, "events", query))
+
+
 def _line(event: Mapping[str, Any]) -> str:
     data = {name: value for name, value in event["data"].items() if value != ""}
     at = clock(event["time"], precise=True)
     return _LINE.format(*map(cell, (event["number"], at, event["kind"], event["name"], data)))
-
-
-def _say(text: str) -> None:
-    print(cell(text), file=sys.stderr)

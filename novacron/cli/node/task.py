@@ -15,6 +15,7 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import NodeClient, NodeLacksError, client_for
+from novacron.cli.cluster_wide import missing_notes, warn_of_missing
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import seconds
 from novacron.cli.output.tables import as_json, table
@@ -92,11 +93,13 @@ def list_tasks(args: argparse.Namespace) -> int:
         rows = [[*_row(task)[:-1], task.get("node", "here"), _row(task)[-1]] for task in every]
         columns = (*_COLUMNS[:-1], "node", _COLUMNS[-1])
         print(table(columns, rows, least=("took", "created"), prose=True))
-        return 0
-    if not tasks:
+    elif not tasks:
         print("no tasks" if args.all else "no tasks under way; --all lists those that ended")
-        return 0
-    print(table(_COLUMNS, [_row(task) for task in tasks], least=("took", "created"), prose=True))
+    else:
+        rows = [_row(task) for task in tasks]
+        print(table(_COLUMNS, rows, least=("took", "created"), prose=True))
+    for note in missing_notes(answer, "tasks"):
+        print(note)
     return 0
 
 
@@ -130,6 +133,7 @@ def watch_tasks(args: argparse.Namespace) -> int:
             tasks: list[Task] = [work.client.get(f"tasks/{_id(id)}", "") for id in args.ids]
         else:
             answer = _read(work.client, "active")
+            warn_of_missing(answer, "tasks")
             tasks = [*answer["tasks"], *answer.get("elsewhere", [])]
             if not tasks and not (args.json or args.quiet):
                 print("no tasks under way")

@@ -13,6 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from novacron import rights
+from novacron.cli.client import add_address_options
+from novacron.cli.cluster_wide import read_cluster, warn, warn_of_missing
+from novacron.cli.follower import Follower
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.parser import version as release
@@ -28,8 +31,12 @@ from novacron.cli.stored import (
 )
 from novacron.security.audit.export import FORMATS, Selection, header, render
 from novacron.security.audit.files import audit_files
+from novacron.security.audit.pages import search_words
 from novacron.security.audit.record import COLUMNS
 from novacron.security.storage import disk_errors
+
+PAGE_RECORDS = 500
+"""The most that a node puts on one page."""
 
 
 def register(subparsers: Subparsers) -> None:
@@ -98,6 +105,7 @@ def register(subparsers: Subparsers) -> None:
         "Print the newest records, oldest first. Does not verify them.",
         [
             ("novacron audit show", "the last 20"),
+            ("novacron audit show --cluster --search web", "of all nodes, about web"),
             ("novacron audit show --actor token:5f0c2b9d41e7a836", "what one token did"),
             ("novacron audit show --outcome denied --since 24h", "who was denied what today"),
         ],
@@ -106,6 +114,18 @@ def register(subparsers: Subparsers) -> None:
         "--last", type=int, default=20, metavar="N", help="how many (default: %(default)s)"
     )
     _add_selection(show)
+    show.add_argument(
+        "--search", default="", metavar="WORDS", help="only records that hold all these words"
+    )
+    show.add_argument(
+        "--cluster",
+        action="store_true",
+        help="the records of all nodes, through a running one; those that cannot be asked are named",
+    )
+    show.add_argument(
+        "--node", dest="at_node", metavar="NODE", help="with --cluster: only of this node"
+    )
+    add_address_options(show)
     show.set_defaults(run=show_log)
 
     export = add_action(
@@ -204,17 +224,59 @@ def verify_log(args: argparse.Namespace) -> int:
 
 
 def show_log(args: argparse.Namespace) -> int:
+    columns: tuple[str, ...] = ("seq", "time", "action", "actor", "target", "outcome", "source")
+    if args.cluster:
+        answer, columns = _newest_of_cluster(args), ("node", *columns)
+    else:
+        answer = {"records": _newest_here(args)}
+    shown = [{**record, "actor": _actor_and_user(record)} for record in answer["records"]]
+    rows = [[record.get(column) for column in columns] for record in shown]
+    return report(args, answer, table(columns, rows, least=("source",)))
+
+
+def _newest_here(args: argparse.Namespace) -> list[dict[str, Any]]:
+    if args.at_node or args.address:
+        raise ArgumentError(
+            "cannot show the audit log of another node",
+            why="without --cluster, this command reads the files of this host",
+            remedy="add --cluster",
+        )
     node = StoredNode(args, change=False)
-    selection = _selection(args)
+    selection, words = _selection(args), search_words(args.search.split())
     newest: deque[dict[str, Any]] = deque(maxlen=max(1, args.last))
     for line in _lines(node.directory.audit):
-        record = _record(line)
+        record = _record(line) if all(word in line.lower() for word in words) else None
         if record is not None and selection.takes(record):
             newest.append(record)
-    columns = ("seq", "time", "action", "actor", "target", "outcome", "source")
-    shown = [{**record, "actor": _actor_and_user(record)} for record in newest]
-    rows = [[record.get(column) for column in columns] for record in shown]
-    return report(args, {"records": list(newest)}, table(columns, rows, least=("source",)))
+    return list(newest)
+
+
+def _newest_of_cluster(args: argparse.Namespace) -> dict[str, Any]:
+    follower, wanted = Follower(args, warn), max(1, args.last)
+    query = {**_selection(args)._asdict(), "search": args.search}
+    del query["after"]
+    records: list[dict[str, Any]] = []
+    missing: dict[str, Any] = {}
+    damaged: set[str] = set()
+
+    def next_page() -> Any:
+        limit = min(PAGE_RECORDS, wanted - len(records))
+        return read_cluster(follower.client, "audit", {**query, "limit": limit})
+
+    page = next_page()
+    while True:
+        records += page["records"]
+        missing |= {node["node_id"]: node for node in page["missing_nodes"]}
+        damaged.update(page["damaged"])
+        if not page["more"] or len(records) >= wanted:
+            break
+        query["cursor"] = page["cursor"]
+        page = follower.patiently(next_page)
+    answer = {"records": records[::-1], "missing_nodes": list(missing.values())}
+    warn_of_missing(answer, "audit records")
+    for name in sorted(damaged):
+        warn(f"damaged records of {name} are left out; run `novacron audit verify` there")
+    return answer
 
 
 def _actor_and_user(record: dict[str, Any]) -> str:

@@ -14,6 +14,7 @@ from novacron.cli.actions import (
     part,
 )
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.cluster_wide import missing_notes, warn_of_missing
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import cell, print_answer, table
 from novacron.cli.stored import ArgumentError, Subparsers
@@ -69,7 +70,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def list_entries(args: argparse.Namespace) -> int:
-    entries = _entries(client_for(args), args)
+    answer = _read(client_for(args), args)
     rows = [
         [
             one["id"][:SHORT_ID],
@@ -82,18 +83,23 @@ def list_entries(args: argparse.Namespace) -> int:
             clock(one["created_at"]),
             clock(one["expires_at"]),
         ]
-        for one in entries
+        for one in answer["entries"]
     ]
     heads = ("id", "vm", "node", "kind", "reason", "holds", "used", "displaced", "expires")
-    return print_answer(args, {"entries": entries}, table(heads, rows) if rows else "no entries")
+    lines = [table(heads, rows) if rows else "no entries", *missing_notes(answer, "trash entries")]
+    return print_answer(args, answer, "\n".join(lines))
 
 
-def _entries(client: NodeClient, args: argparse.Namespace) -> list[Mapping[str, Any]]:
-    entries = client.get("trash" if args.at_node else "cluster/trash")["entries"]
-    if args.vm is None:
-        return list(entries)
-    vm = args.vm.strip().lower()
-    return [one for one in entries if one["vm"] and vm in (one["vm"].lower(), one["vm_id"])]
+def _read(client: NodeClient, args: argparse.Namespace) -> Mapping[str, Any]:
+    answer: dict[str, Any] = client.get("trash" if args.at_node else "cluster/trash")
+    if args.vm is not None:
+        vm = args.vm.strip().lower()
+        answer["entries"] = [
+            one
+            for one in answer["entries"]
+            if one["vm"] and vm in (one["vm"].lower(), one["vm_id"])
+        ]
+    return answer
 
 
 def restore_entry(args: argparse.Namespace) -> int:
@@ -124,7 +130,11 @@ def purge_entries(args: argparse.Namespace) -> int:
         return lambda client: client.delete(f"trash/{part(entry)}")
 
     with Work(args) as work:
-        ids = args.entries or [one["id"] for one in _entries(work.client, args)]
+        ids = args.entries
+        if not ids:
+            answer = _read(work.client, args)
+            warn_of_missing(answer, "trash entries")
+            ids = [one["id"] for one in answer["entries"]]
         if not ids and not args.json and not args.quiet:
             print("no entries")
         return work.carry_out(

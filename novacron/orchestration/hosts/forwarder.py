@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -34,6 +33,7 @@ from novacron.orchestration.hosts.calls import (
     ForwardedRequest,
     ForwardedResponse,
 )
+from novacron.orchestration.hosts.missing import MissingNode, missing_after, timed_out
 from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbours
 from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
@@ -145,17 +145,45 @@ class Forwarder:
         self, operation: str, request: BaseModel, principal: Principal
     ) -> list[tuple[Node, JsonObject]]:
         """Call *operation* on all other nodes; return the answers that arrive within a second."""
+        found, _ = await self.gather(operation, request, principal)
+        return found
+
+    async def gather(
+        self, operation: str, request: BaseModel, principal: Principal
+    ) -> tuple[list[tuple[Node, JsonObject]], list[MissingNode]]:
+        """As :meth:`ask_each`; also return the nodes that gave no answer, by name."""
         found: list[tuple[Node, JsonObject]] = []
+        missing: list[MissingNode] = []
 
         async def ask(node: Node) -> None:
-            with suppress(NovaCronError):
-                found.append((node, await self.ask(node, operation, request, principal)))
+            answer = await self.try_ask(node, operation, request, principal, PATIENCE)
+            if isinstance(answer, MissingNode):
+                missing.append(answer)
+            else:
+                found.append((node, answer))
 
-        with trio.move_on_after(PATIENCE):
-            async with trio.open_nursery() as nursery:
-                for node in self._neighbours.in_touch():
-                    nursery.start_soon(ask, node)
-        return found
+        async with trio.open_nursery() as nursery:
+            for node in self._peers.all():
+                nursery.start_soon(ask, node)
+        return found, sorted(missing, key=lambda one: one.node.name)
+
+    async def try_ask(
+        self,
+        node: Node,
+        operation: str,
+        request: BaseModel,
+        principal: Principal,
+        timeout_seconds: float,
+    ) -> JsonObject | MissingNode:
+        """The answer of *node*, or why there is none. A node that is known to be down is not waited for."""
+        if why := self._neighbours.why_down(node.id):
+            return MissingNode(node, "unreachable", why)
+        with trio.move_on_after(timeout_seconds):
+            try:
+                return await self.ask(node, operation, request, principal)
+            except NovaCronError as exc:
+                return missing_after(node, exc)
+        return timed_out(node, timeout_seconds)
 
     async def open(
         self, node: Node, stream: str, request: BaseModel, principal: Principal

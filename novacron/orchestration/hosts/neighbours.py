@@ -130,13 +130,12 @@ class Neighbours:
         ]
         return sorted(found, key=lambda one: (one.node.name.lower(), one.node.id))
 
-    def in_touch(self) -> Sequence[Node]:
-        """The others but for those that did not answer the last time, or know no calls."""
-        return [
-            node
-            for node in self._peers.all()
-            if node.id not in self._known or self._known[node.id].state == "answers"
-        ]
+    def why_down(self, id: str) -> str:
+        """Why asking this node is pointless: it failed to answer, and has no session. Else empty."""
+        one = self._known.get(id)
+        if one is None or one.state != "silent" or id in self._peers.sees():
+            return ""
+        return one.why or "there is no session with it"
 
     async def look(self, patience: float = PATIENCE) -> Sequence[Neighbour]:
         """The same once all have answered, or *patience* is over."""
@@ -248,26 +247,7 @@ class Neighbours:
           VmNotFoundError: none is known.
           VmInvalidError: several are meant.
         """
-        nodes = [self.own, *self._peers.all()]
-        wanted = reference.lower()
-        found = (
-            [node for node in nodes if node.id == wanted]
-            or [node for node in nodes if node.name.lower() == wanted]
-            or [node for node in nodes if len(wanted) >= SHORTEST and node.id.startswith(wanted)]
-        )
-        if len(found) == 1:
-            return found[0]
-        if found:
-            raise VmInvalidError(
-                f"{reference} may be any of several nodes",
-                why=f"their ids are {', '.join(node.id for node in found)}",
-                remedy="give the beginning of its id",
-            )
-        raise VmNotFoundError(
-            f"there is no node {reference}",
-            why=f"known are {', '.join(node.name for node in nodes)}",
-            remedy="`novacron nodes` lists them",
-        )
+        return find_node([self.own, *self._peers.all()], reference)
 
     # --- Where a machine is ----------------------------------------------------------------------
 
@@ -343,6 +323,29 @@ class Neighbours:
                 if near
                 else "`novacron vm list` shows what there is",
             )
+
+
+def find_node(nodes: Sequence[Node], reference: str) -> Node:
+    """As :meth:`Neighbours.find`, among *nodes*."""
+    wanted = reference.lower()
+    found = (
+        [node for node in nodes if node.id == wanted]
+        or [node for node in nodes if node.name.lower() == wanted]
+        or [node for node in nodes if len(wanted) >= SHORTEST and node.id.startswith(wanted)]
+    )
+    if len(found) == 1:
+        return found[0]
+    if found:
+        raise VmInvalidError(
+            f"{reference} may be any of several nodes",
+            why=f"their ids are {', '.join(node.id for node in found)}",
+            remedy="give the beginning of its id",
+        )
+    raise VmNotFoundError(
+        f"there is no node {reference}",
+        why=f"known are {', '.join(node.name for node in nodes)}",
+        remedy="`novacron nodes` lists them",
+    )
 
 
 def is_meant(reference: str, machine: Mapping[str, str]) -> bool:

@@ -5,27 +5,41 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from novacron import documents
+from novacron.security.audit.export import Selection
 from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.record import parse
 
 SEARCHED = 50_000
 """Records that one page looks at, however few of them fit."""
+MAX_PAGE_BYTES = 1024 * 1024
+"""A page ends with the record that reaches this size."""
 BLOCK = 256 * 1024
+_ALL = Selection()
 
 # The last of a line: the details, which come before, may have a member of that name.
 _SEQ = re.compile(rb'.*"seq":(\d{1,19}),')
 
 
-def newest(directory: Path, before: int | None, limit: int, search: str) -> dict[str, Any]:
-    """Up to *limit* records below the number *before* that hold every word of *search*. Blocks."""
-    words = [json.dumps(word)[1:-1].lower().encode() for word in search.split()]
+def search_words(texts: Iterable[str]) -> list[bytes]:
+    """*texts* as they appear in a line of the log that is in lower case."""
+    return [json.dumps(text)[1:-1].lower().encode() for text in texts if text]
+
+
+def newest(
+    directory: Path, before: int | None, limit: int, search: str, selection: Selection = _ALL
+) -> dict[str, Any]:
+    """Up to *limit* records of *selection* below the number *before* that hold every word of *search*. Blocks."""
+    # The selection's texts too: most lines are ruled out without being parsed.
+    words = search_words([*search.split(), selection.action, selection.actor, selection.outcome])
+    times = Selection(since=selection.since, until=selection.until)
     records: list[dict[str, Any]] = []
-    searched = damaged = 0
+    searched = damaged = size_bytes = 0
     for path in reversed(audit_files(directory)):
         if before is not None and first_seq(path) >= before:
             continue
@@ -37,15 +51,21 @@ def newest(directory: Path, before: int | None, limit: int, search: str) -> dict
             seq = int(numbered[1])
             if before is not None and seq >= before:
                 continue
-            if len(records) == limit or searched == SEARCHED:
-                return {"records": records, "next": seq + 1, "damaged": damaged}
-            searched += 1
-            if all(word in line.lower() for word in words):
-                try:
-                    records.append(parse(line))
-                except ValueError:
-                    damaged += 1
-    return {"records": records, "next": None, "damaged": damaged}
+            time = line.rpartition(b'"time":"')[2][:-2].decode("ascii", "replace")
+            try:
+                if len(records) == limit or searched == SEARCHED or size_bytes >= MAX_PAGE_BYTES:
+                    end = {"next": seq + 1, "next_time": documents.from_text(time)}
+                    return {"records": records, **end, "damaged": damaged}
+                searched += 1
+                fits = all(word in line.lower() for word in words)
+                if fits and times.takes({"seq": seq, "time": time}):
+                    record = parse(line)
+                    if selection.takes(record):
+                        records.append(record)
+                        size_bytes += len(line)
+            except ValueError:
+                damaged += 1
+    return {"records": records, "next": None, "next_time": None, "damaged": damaged}
 
 
 def _backwards(path: Path) -> Iterator[bytes]:

@@ -50,3 +50,8 @@ def test_a_changed_record_is_counted_and_one_on_its_way_is_not(directory: Path) 
     last.write_bytes(last.read_bytes().replace(b"system", b"nobody", 1) + b'{"action":')
     page = pages.newest(directory, None, 100, "")
     assert (len(page["records"]), page["damaged"]) == (19, 1)
+
+
+def test_a_page_of_large_records_ends_early(directory: Path, monkeypatch) -> None:
+    monkeypatch.setattr(pages, "MAX_PAGE_BYTES", 1)
+    assert paged(directory, "") == [[number] for number in range(20, 0, -1)]

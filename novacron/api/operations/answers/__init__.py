@@ -7,6 +7,7 @@ Annotations are objects, not strings: Pydantic would compile each.
 from novacron.api.operations.answers.alerts import *  # noqa: F403
 from novacron.api.operations.answers.answer import Answer
 from novacron.api.operations.answers.cluster import *  # noqa: F403
+from novacron.api.operations.answers.cluster_activity import *  # noqa: F403
 from novacron.api.operations.answers.doctor import *  # noqa: F403
 from novacron.api.operations.answers.links import *  # noqa: F403
 from novacron.api.operations.answers.machines import *  # noqa: F403

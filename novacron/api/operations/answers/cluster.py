@@ -1,6 +1,6 @@
 """Answer records of the operations on all nodes."""
 
-from typing import Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -25,6 +25,22 @@ class NodeAnswer(Answer):
     version: str | None = Field(description="Its release; null where it never said.")
 
 
+class MissingNode(Answer):
+    """A node whose part of the answer is missing."""
+
+    node_id: str
+    name: str
+    reason: Literal["unreachable", "older", "failed"] = Field(
+        description="older: its release cannot answer this. failed: it answered with an error."
+    )
+    why: str
+
+
+MissingNodes = Annotated[
+    list[MissingNode], Field(description="The nodes that could not be asked; empty: all answered.")
+]
+
+
 class ClusterVms(Answer):
     """The machines of a cluster."""
 
@@ -46,6 +62,7 @@ class ClusterTasks(Answer):
 
     tasks: list[Task] = Field(description="Those of the node that answers.")
     elsewhere: list[DistantTask] = Field(description="Those of all others that answer.")
+    missing_nodes: MissingNodes
 
 
 class CountedVms(Answer):

@@ -5,6 +5,7 @@ from typing import Literal
 from pydantic import Field
 
 from novacron.api.operations.answers.answer import Answer
+from novacron.api.operations.answers.cluster import MissingNodes
 
 
 class TrashEntry(Answer):
@@ -36,3 +37,9 @@ class TrashList(Answer):
     """Entries of the trash."""
 
     entries: list[TrashEntry] = Field(description="Oldest first.")
+
+
+class ClusterTrash(TrashList):
+    """Entries of the trash of all nodes."""
+
+    missing_nodes: MissingNodes

@@ -116,3 +116,6 @@ class AuditPage(Answer):
     records: list[Object] = Field(description="`docs/guide/audit.md` has their members.")
     next: int | None = Field(description="What to give as `before`; null: there are no older ones.")
     damaged: int = Field(description="Lines that were left out because they fail their own hash.")
+    next_time: float | None = Field(
+        description="The time of the record with which `next` continues, in seconds since the epoch."
+    )

@@ -11,6 +11,8 @@ export const SECTIONS = {
   machines: { title: "Machines", detail: "machine", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
   images: { title: "Images", icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   tasks: { title: "Tasks", icon: "M2 4l1 2 3-3M9 5h5M2 11l1 2 3-3M9 12h5" },
+  events: { title: "Events", icon: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 5v3l2 2" },
+  alerts: { title: "Alerts", icon: "M8 2l6 12H2zM8 7v3M8 12v.1" },
   links: { title: "Links", icon: "M2 5h12l-3-3M14 11H2l3 3" },
   components: { title: "Components", icon: "M1 8h3l2-5 4 10 2-5h3" },
   boot: { title: "Boot", icon: "M2 3h5M5 8h6M9 13h5" },

@@ -5,8 +5,8 @@ import { h } from "./dom.js";
 const TONES = {
   good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected"],
   busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working"],
-  warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied"],
-  bad: ["failed", "failure", "unhealthy", "unresponsive"],
+  warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied", "pending", "warning"],
+  bad: ["failed", "failure", "unhealthy", "unresponsive", "firing", "critical"],
 };
 
 export function badge(state) {

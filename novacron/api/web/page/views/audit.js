@@ -1,6 +1,7 @@
-// Who did what on this node. The node searches: the log may be larger than a browser can hold.
+// Who did what on all nodes. The nodes search: a log may be larger than a browser can hold.
 
 import { get } from "../parts/api.js";
+import { missingNodes, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { h, refresh } from "../parts/dom.js";
 import { moment } from "../parts/format.js";
 import { exportButton, table } from "../parts/table.js";
@@ -18,6 +19,7 @@ async function loadNames() {
 const COLUMNS = [
   { title: "No.", minor: true, value: (record) => record.seq },
   { title: "Time", value: (record) => record.time, cell: (record) => moment(Date.parse(record.time) / 1000) },
+  NODE_COLUMN,
   { title: "Action", value: (record) => record.action },
   { title: "Outcome", value: (record) => record.outcome, cell: (record) => badge(record.outcome) },
   {
@@ -38,11 +40,12 @@ const EXPORTED = [
 export default () => {
   const naming = loadNames().catch(() => new Map());
   let words = "";
-  /** Where each page after the first began. */
+  let chosen = "";
+  /** The cursor of each page after the first. */
   let trail = [];
 
-  function turn(pages, text = words) {
-    [trail, words] = [pages, text];
+  function turn(pages, text = words, node = chosen) {
+    [trail, words, chosen] = [pages, text, node];
     refresh();
   }
 
@@ -52,17 +55,19 @@ export default () => {
     async load() {
       names = await naming;
       const pages = trail;
-      const query = { search: words, limit: 50, ...(pages.length && { before: pages.at(-1) }) };
-      return { pages, ...(await get(`/audit?${new URLSearchParams(query)}`)) };
+      const query = { search: words, limit: 50, ...(chosen && { node: chosen }), ...(pages.length && { cursor: pages.at(-1) }) };
+      const [page, { nodes }] = await Promise.all([`/cluster/audit?${new URLSearchParams(query)}`, "/nodes"].map(get));
+      return { pages, nodes, ...page };
     },
-    render: ({ pages, records, next, damaged }) => [
-      heading("Audit log"),
-      damaged > 0 && warning(`Damaged records are left out (${damaged}). Run \`novacron audit verify\`.`),
+    render: ({ pages, nodes, records, cursor, more, damaged, missing_nodes }) => [
+      heading("Audit log", nodeFilter(nodes, chosen, (id) => turn([], words, id))),
+      missingNodes(missing_nodes, "audit records"),
+      damaged.map((name) => warning(`Damaged records of ${name} are left out. Run \`novacron audit verify\` there.`)),
       row(search((text) => turn([], text)), exportButton("audit", EXPORTED, records)),
-      table(COLUMNS, records, next ? "Nothing fits so far. Older searches on." : "Nothing fits the search."),
+      table(COLUMNS, records, more ? "Nothing fits so far. Older searches on." : "Nothing fits the search."),
       row(
         button("Newer", () => turn(pages.slice(0, -1)), { disabled: !pages.length }),
-        button("Older", () => turn([...pages, next]), { disabled: !next }),
+        button("Older", () => turn([...pages, cursor]), { disabled: !more }),
       ),
     ],
   };

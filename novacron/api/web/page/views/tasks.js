@@ -1,6 +1,7 @@
 // What all nodes are doing, and did last.
 
 import { get } from "../parts/api.js";
+import { missingNodes } from "../parts/cluster.js";
 import { duration, moment } from "../parts/format.js";
 import { cancel, isActive, progress } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
@@ -26,11 +27,11 @@ export default () => {
     title: "Tasks",
     async load() {
       own ??= (await get("/nodes")).nodes[0].name;
-      const { tasks, elsewhere } = await get("/cluster/tasks");
+      const { tasks, elsewhere, missing_nodes } = await get("/cluster/tasks");
       const all = [...tasks.map((task) => ({ ...task, node: own })), ...elsewhere];
       this.every = all.some(isActive) ? 1000 : null;
-      return all.sort((a, b) => isActive(b) - isActive(a) || b.created_at - a.created_at);
+      return [all.sort((a, b) => isActive(b) - isActive(a) || b.created_at - a.created_at), missing_nodes];
     },
-    render: (tasks) => [heading("Tasks"), listing.render(tasks, "No tasks yet.")],
+    render: ([tasks, missing]) => [heading("Tasks"), missingNodes(missing, "tasks"), listing.render(tasks, "No tasks yet.")],
   };
 };

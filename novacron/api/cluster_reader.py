@@ -1,0 +1,224 @@
+"""Reads the events, alerts and audit records of all nodes. Each node keeps its own; they are merged here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+import trio
+
+from novacron import documents
+from novacron.api.merging import Cursor, NodePage, Row, merge
+from novacron.api.operations.requests import Nothing, ReadAudit
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.hosts.missing import MissingNode, missing_after, timed_out
+from novacron.orchestration.hosts.neighbours import find_node
+from novacron.orchestration.peers import Node
+from novacron.orchestration.requests import ReadEvents
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+
+    from novacron.api.component import Services
+    from novacron.api.operations.caller import Caller
+    from novacron.api.operations.operation import Handler
+    from novacron.api.operations.requests import ReadClusterAudit
+    from novacron.orchestration.hosts.forwarder import Forwarder
+    from novacron.orchestration.requests import ReadClusterEvents
+
+TIMEOUT_SECONDS: Final = 3.0
+AUDIT_TIMEOUT_SECONDS: Final = 6.0
+"""Longer, because a search reads files."""
+POLL_INTERVAL_SECONDS: Final = 0.5
+"""While a caller waits for events. Held calls would use up the requests that a session allows at once, which
+migrations need too."""
+_EXHAUSTED: Final = 0
+"""The position in an audit log that has no older records."""
+_SEVERITIES: Final = {"critical": 0, "warning": 1}
+
+_Part = TypeVar("_Part")
+
+
+class _Gathered(Generic[_Part]):
+    def __init__(self) -> None:
+        self.parts: dict[Node, _Part] = {}
+        self.missing: list[MissingNode] = []
+
+    def missing_view(self) -> list[JsonObject]:
+        return [one.view() for one in sorted(self.missing, key=lambda one: one.node.name)]
+
+
+class ClusterReader:
+    """Serves one call. Each other node checks the caller's role and restrictions again."""
+
+    def __init__(
+        self, caller: Caller, own: Node, nodes: list[Node], forwarder: Forwarder | None
+    ) -> None:
+        self._caller = caller
+        self._own = own
+        self._nodes = nodes
+        self._forwarder = forwarder
+
+    @classmethod
+    async def open(cls, services: Services, caller: Caller, only: str | None) -> ClusterReader:
+        """A reader of all nodes, or *only* of the one with this name or id.
+
+        Raises VmError: there is no such node.
+        """
+        own = Node(services.identity.node_id, services.identity.node_name)
+        known = services.network.nodes()[1:] if services.network is not None else []
+        others = [Node(row["node_id"], row["name"] or row["node_id"][:8]) for row in known]
+        forwarder = None
+        orchestration = services.orchestration
+        if orchestration is not None and orchestration.available:
+            # A node whose disk is full must still show its own alerts and audit log.
+            with suppress(NovaCronError), trio.move_on_after(TIMEOUT_SECONDS):
+                await orchestration.opened()
+                own, others = orchestration.neighbours.own, orchestration.peers.all()
+                forwarder = orchestration.forwarder
+        nodes = [own, *others]
+        return cls(caller, own, [find_node(nodes, only)] if only else nodes, forwarder)
+
+    async def events(self, request: ReadClusterEvents, local: Handler) -> JsonObject:
+        cursor = Cursor("e", request.cursor)
+        filters = request.model_dump(include={"kind", "name"}, exclude_none=True)
+        deadline = trio.current_time() + request.wait
+        lost: set[Node] = set()
+        while True:
+            after = {node: cursor.position(node.id) or 0 for node in self._nodes}
+            requests = {node: ReadEvents(after=after[node], **filters) for node in self._nodes}
+            found = await self._gather("event.list", requests, local, _events_page, TIMEOUT_SECONDS)
+            pages = {}
+            for node, (page, has_gap) in found.parts.items():
+                if has_gap and after[node]:
+                    lost.add(node)
+                # After a restart with its clock set back, a node's numbers are below the cursor's.
+                renumbered = page.end < after[node]
+                pages[node.id] = NodePage((), 0, 0.0) if renumbered else page
+            merged = merge(pages, request.limit, newest_first=False)
+            cursor.advance(merged.positions)
+            if merged.rows or merged.more or lost or trio.current_time() >= deadline:
+                return {
+                    "events": merged.rows,
+                    "cursor": str(cursor),
+                    "more": merged.more,
+                    "lost": sorted(node.name for node in lost),
+                    "missing_nodes": found.missing_view(),
+                }
+            await trio.sleep_until(min(deadline, trio.current_time() + POLL_INTERVAL_SECONDS))
+
+    async def alerts(self, local: Handler) -> JsonObject:
+        requests = dict.fromkeys(self._nodes, Nothing())
+        found = await self._gather("alert.list", requests, local, _alerts_of, TIMEOUT_SECONDS)
+        parts = [found.parts[node] for node in sorted(found.parts, key=lambda node: node.name)]
+        alerts = sorted((one for part in parts for one in part["alerts"]), key=_urgency)
+        return {
+            "alerts": alerts,
+            "receivers": [one for part in parts for one in part["receivers"]],
+            "problems": [one for part in parts for one in part["problems"]],
+            "missing_nodes": found.missing_view(),
+        }
+
+    async def audit(self, request: ReadClusterAudit, local: Handler) -> JsonObject:
+        cursor = Cursor("a", request.cursor)
+        filters = request.model_dump(exclude={"cursor", "node"}, exclude_defaults=True)
+        requests = {
+            node: ReadAudit(before=cursor.position(node.id), **filters)
+            for node in self._nodes
+            if cursor.position(node.id) != _EXHAUSTED
+        }
+        found = await self._gather(
+            "audit.list", requests, local, _audit_page, AUDIT_TIMEOUT_SECONDS
+        )
+        pages = {node.id: page for node, (page, _) in found.parts.items()}
+        merged = merge(pages, request.limit, newest_first=True)
+        cursor.advance(merged.positions)
+        return {
+            "records": merged.rows,
+            "cursor": str(cursor),
+            "more": merged.more,
+            "damaged": sorted(node.name for node, (_, damaged) in found.parts.items() if damaged),
+            "missing_nodes": found.missing_view(),
+        }
+
+    async def _gather(
+        self,
+        operation: str,
+        requests: Mapping[Node, BaseModel],
+        local: Handler,
+        read: Callable[[Node, JsonObject], _Part],
+        timeout_seconds: float,
+    ) -> _Gathered[_Part]:
+        """Ask all nodes at once: this one through *local*, the others for *operation*."""
+        found: _Gathered[_Part] = _Gathered()
+
+        async def ask(node: Node) -> None:
+            answer = await self._ask(node, operation, requests[node], local, timeout_seconds)
+            if isinstance(answer, MissingNode):
+                found.missing.append(answer)
+                return
+            try:
+                found.parts[node] = read(node, answer)
+            except (KeyError, TypeError, ValueError) as exc:
+                found.missing.append(MissingNode(node, "failed", f"invalid answer: {exc!r}"))
+
+        async with trio.open_nursery() as nursery:
+            for node in requests:
+                nursery.start_soon(ask, node)
+        return found
+
+    async def _ask(
+        self, node: Node, operation: str, request: BaseModel, local: Handler, timeout_seconds: float
+    ) -> JsonObject | MissingNode:
+        if node == self._own:
+            with trio.move_on_after(timeout_seconds):
+                try:
+                    return await local(self._caller, request)
+                except NovaCronError as exc:
+                    return missing_after(node, exc)
+            return timed_out(node, timeout_seconds)
+        if self._forwarder is None:
+            why = f"{self._own.name} cannot ask other nodes while its orchestration is unavailable"
+            return MissingNode(node, "unreachable", why)
+        return await self._forwarder.try_ask(
+            node, operation, request, self._caller.principal, timeout_seconds
+        )
+
+
+def _on(node: Node, row: JsonObject) -> JsonObject:
+    return {**row, "node": node.name, "node_id": node.id}
+
+
+def _events_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
+    """The events, and whether some before them are lost."""
+    rows = [
+        Row(float(event["time"]), int(event["number"]) - 1, _on(node, event))
+        for event in answer["events"]
+    ]
+    return NodePage(rows, int(answer["next"])), bool(answer["lost"])
+
+
+def _audit_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
+    """The records, and whether damaged ones are left out."""
+    rows = [
+        Row(documents.from_text(record["time"]), int(record["seq"]) + 1, _on(node, record))
+        for record in answer["records"]
+    ]
+    if answer["next"] is None:
+        return NodePage(rows, _EXHAUSTED), bool(answer["damaged"])
+    return NodePage(rows, int(answer["next"]), float(answer["next_time"])), bool(answer["damaged"])
+
+
+def _alerts_of(node: Node, answer: JsonObject) -> JsonObject:
+    return {
+        "alerts": sorted((_on(node, alert) for alert in answer["alerts"]), key=_urgency),
+        "receivers": [_on(node, receiver) for receiver in answer["receivers"]],
+        "problems": [_on(node, {"problem": problem}) for problem in answer["problems"]],
+    }
+
+
+def _urgency(alert: JsonObject) -> tuple[bool, int, float]:
+    severity = _SEVERITIES.get(alert["severity"], len(_SEVERITIES))
+    return alert["state"] != "firing", severity, float(alert["since"])

@@ -1,0 +1,96 @@
+"""Merges the numbered rows of several nodes by time, and keeps the position in each in one cursor. Pure.
+
+Clocks differ between nodes and may step, so time only interleaves the nodes. Positions are each node's
+own numbers: therefore no row is lost or repeated, and any node can continue from a cursor.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from novacron.component import JsonObject
+from novacron.record import Record
+from novacron.units import MIB
+
+MAX_PAGE_BYTES: Final = 4 * MIB
+
+
+class Row(Record):
+    time: float
+    position: int
+    """From here, the node's next page begins with this row."""
+    content: JsonObject
+
+
+class NodePage(Record):
+    """One node's rows, in its own order."""
+
+    rows: Sequence[Row]
+    end: int
+    """The position after all of them."""
+    continues_at: float | None = None
+    """The time of the first row that the node has not looked at; None if it has no more."""
+
+
+class MergedPage(Record):
+    rows: list[JsonObject]
+    positions: dict[str, int]
+    more: bool
+
+
+def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> MergedPage:
+    """The first *limit* rows of *pages*, which are by node id, and each node's position after them."""
+
+    def entries(node_id: str) -> Iterator[tuple[float, str, Row | None]]:
+        page = pages[node_id]
+        yield from ((row.time, node_id, row) for row in page.rows)
+        if page.continues_at is not None:
+            # Rows of other nodes beyond this time must wait for this node's next page.
+            yield page.continues_at, node_id, None
+
+    rows: list[JsonObject] = []
+    taken = dict.fromkeys(pages, 0)
+    size_bytes, more = 0, False
+    streams = map(entries, sorted(pages))
+    for _, node_id, row in heapq.merge(*streams, key=lambda one: one[0], reverse=newest_first):
+        if row is None or len(rows) == limit or size_bytes >= MAX_PAGE_BYTES:
+            more = True
+            break
+        rows.append(row.content)
+        taken[node_id] += 1
+        size_bytes += len(json.dumps(row.content))
+    positions = {
+        node_id: page.rows[taken[node_id]].position if taken[node_id] < len(page.rows) else page.end
+        for node_id, page in pages.items()
+    }
+    return MergedPage(rows, positions, more)
+
+
+class Cursor:
+    """A position for each node. As text: its kind's letter, then ``.NODE-POSITION`` for each node."""
+
+    def __init__(self, kind: str, text: str | None) -> None:
+        """*text* must match the pattern of its request's field."""
+        self._kind = kind
+        pairs = (part.split("-") for part in (text or "").split(".")[1:])
+        self._positions = {key: int(position) for key, position in pairs}
+
+    def position(self, node_id: str) -> int | None:
+        return self._positions.get(_key(node_id))
+
+    def advance(self, positions: Mapping[str, int]) -> None:
+        """The other nodes keep their positions: they may answer again."""
+        self._positions |= {_key(node_id): position for node_id, position in positions.items()}
+
+    def __str__(self) -> str:
+        pairs = sorted(self._positions.items())
+        return self._kind + "".join(f".{key}-{position}" for key, position in pairs)
+
+
+def _key(node_id: str) -> str:
+    # Short, so that hundreds of nodes fit in a URL. Not a prefix: configured ids may share one.
+    return hashlib.blake2b(node_id.encode(), digest_size=6).hexdigest()

@@ -1,0 +1,60 @@
+"""Operations that show the events, alerts and audit records of all nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from novacron.api.operations.alerts import Alerts
+from novacron.api.operations.operation import Group, opened, operation
+from novacron.api.operations.tasks import Tasks
+from novacron.api.operations.trust import Trust
+from novacron.component import JsonObject
+
+if TYPE_CHECKING:
+    from novacron.api.cluster_reader import ClusterReader
+    from novacron.api.operations.caller import Caller
+    from novacron.api.operations.requests import ReadCluster, ReadClusterAudit
+    from novacron.orchestration.requests import ReadClusterEvents, ReadEvents
+
+
+class ClusterActivity(Group):
+    @operation(
+        "cluster.event.list",
+        "GET /cluster/events",
+        action="vm.read",
+        answer="ClusterEvents",
+        lasts="wait",
+    )
+    async def events(self, caller: Caller, request: ReadClusterEvents) -> JsonObject:
+        """The events of all nodes, oldest first. Pass the answer's `cursor`, to any node, for the next ones. With
+        `wait`, the answer is held until there is one."""
+
+        async def local(caller: Caller, request: ReadEvents) -> JsonObject:
+            await opened(self._services)
+            return await Tasks(self._services).events(caller, request)
+
+        reader = await self._reader(caller, request.node)
+        return await reader.events(request, local)
+
+    @operation(
+        "cluster.alert.list", "GET /cluster/alerts", action="alert.read", answer="ClusterAlerts"
+    )
+    async def alerts(self, caller: Caller, request: ReadCluster) -> JsonObject:
+        """The firing and pending alerts of all nodes, and the state of their receivers."""
+        reader = await self._reader(caller, request.node)
+        return await reader.alerts(Alerts(self._services).all)
+
+    @operation(
+        "cluster.audit.list", "GET /cluster/audit", action="audit.read", answer="ClusterAudit"
+    )
+    async def audit(self, caller: Caller, request: ReadClusterAudit) -> JsonObject:
+        """The audit records of all nodes, newest first. While `more` is true, pass the answer's `cursor`, to any
+        node, for older ones."""
+        reader = await self._reader(caller, request.node)
+        return await reader.audit(request, Trust(self._services).audit)
+
+    async def _reader(self, caller: Caller, only: str | None) -> ClusterReader:
+        # Here: no boot needs it.
+        from novacron.api.cluster_reader import ClusterReader
+
+        return await ClusterReader.open(self._services, caller, only)

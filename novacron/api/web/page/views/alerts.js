@@ -1,0 +1,47 @@
+// What needs an operator's attention, on any node.
+
+import { get } from "../parts/api.js";
+import { missingNodes, NODE_COLUMN, nodeFilter, ofNode } from "../parts/cluster.js";
+import { redraw } from "../parts/dom.js";
+import { moment } from "../parts/format.js";
+import { Listing } from "../parts/table.js";
+import { badge, heading, note, warning } from "../parts/widgets.js";
+
+const COLUMNS = [
+  { title: "Alert", long: true, value: (alert) => alert.name },
+  NODE_COLUMN,
+  { title: "State", value: (alert) => alert.state, cell: (alert) => badge(alert.state) },
+  { title: "Severity", minor: true, value: (alert) => alert.severity, cell: (alert) => badge(alert.severity) },
+  { title: "Since", minor: true, value: (alert) => alert.since, cell: (alert) => moment(alert.since) },
+  {
+    title: "Summary",
+    long: true,
+    value: (alert) => alert.summary,
+    cell: (alert) => [alert.summary, note(alert.description), note(alert.runbook && `See ${alert.runbook}`)],
+  },
+];
+
+export default () => {
+  const listing = new Listing("alerts", COLUMNS);
+  let chosen = "";
+
+  function choose(id) {
+    chosen = id;
+    redraw();
+  }
+
+  return {
+    title: "Alerts",
+    load: () => Promise.all([get("/cluster/alerts"), get("/nodes")]),
+    render([{ alerts, receivers, problems, missing_nodes }, { nodes }]) {
+      const missing = ofNode(missing_nodes, chosen);
+      return [
+        heading("Alerts", nodeFilter(nodes, chosen, choose)),
+        missingNodes(missing, "alerts"),
+        ofNode(problems, chosen).map(({ node, problem }) => warning(`${node}: ${problem}`)),
+        ofNode(receivers, chosen).map(({ node, kind, error }) => error && warning(`${node}: ${kind}: ${error}`)),
+        listing.render(ofNode(alerts, chosen), missing.length ? "No alerts on the nodes that answered." : "No alerts."),
+      ];
+    },
+  };
+};

@@ -1,0 +1,65 @@
+"""What the commands that list the rows of all nodes have in common."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import urlencode
+
+from novacron.cli.client import NodeClient, NodeLacksError
+from novacron.cli.output.tables import cell
+
+TIMEOUT_SECONDS = 20.0
+"""Longer than the node holds a call and then waits for the others."""
+
+
+def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
+    # Not `cluster`: a command with that set to false runs with the rights of the node's user.
+    parser.add_argument(
+        "--cluster",
+        dest="all_nodes",
+        action="store_true",
+        help=f"the {rows} of all nodes; those that cannot be asked are named",
+    )
+
+
+def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> Any:
+    """The answer to ``GET /cluster/SUBJECT``. The client's ``--node`` becomes a filter.
+
+    Raises ApiError: as :meth:`NodeClient.get`.
+    """
+    asked = {**query, "node": client.node}
+    given = {name: value for name, value in asked.items() if value not in (None, "")}
+    node, client.node = client.node, ""
+    try:
+        return client.get(f"cluster/{subject}?{urlencode(given)}", "", deadline=TIMEOUT_SECONDS)
+    except NodeLacksError as exc:
+        if not exc.what.startswith("there is nothing at"):
+            raise
+        raise NodeLacksError(
+            f"the node at {client.address} cannot show the {subject} of other nodes",
+            why="its release is older",
+            remedy="upgrade it, or ask an upgraded node with --address",
+        ) from exc
+    finally:
+        client.node = node
+
+
+def warn(text: str) -> None:
+    print(cell(text), file=sys.stderr)
+
+
+def missing_notes(answer: Mapping[str, Any], rows: str) -> list[str]:
+    """A line for each node whose *rows* the answer lacks. A node of an older release names none."""
+    return [
+        cell(f"the {rows} of {node['name']} are missing: {node['why']}")
+        for node in answer.get("missing_nodes", ())
+    ]
+
+
+def warn_of_missing(answer: Mapping[str, Any], rows: str) -> None:
+    """Not for commands that ``--watch`` redraws: those print the notes below their table."""
+    for note in missing_notes(answer, rows):
+        warn(note)
