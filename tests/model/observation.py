@@ -33,13 +33,24 @@ class Observation:
                 self._add_vm(name, record, node.get(f"vms/{id}"))
             for folder in node.records("trash").values():
                 self._add_deleted_vm(name, folder)
-            records = node.records("image")
-            for image in node.get("images")["images"]:
-                path = self._path(name, image["pool"], f"images/{records[image['id']]['file']}")
-                content = self._reader.content(path)
-                self.model.images[name, image["name"]] = Image(
-                    image["kind"], image["pool"], content
-                )
+        self._add_images(cluster)
+
+    def _add_images(self, cluster: Cluster) -> None:
+        listed = next(iter(cluster.nodes.values())).get("cluster/images")["images"]
+        images = {copy["id"]: image for image in listed for copy in image["copies"]}
+        for name, node in cluster.nodes.items():
+            for id, record in node.records("image").items():
+                if id not in images:
+                    continue  # It is deleted, and the node waits for its pool to remove it.
+                pool = record["pool"]
+                content = self._reader.content(self._path(name, pool, f"images/{record['file']}"))
+                image = Image(record["kind"], pool, content)
+                if pool != "shared":
+                    self.model.images[name, record["name"]] = image
+                    continue
+                # The other node adopts it when it needs it, at the latest.
+                for at in cluster.nodes:
+                    self.model.images.setdefault((at, images[id]["name"]), image)
 
     def _path(self, node: str, pool: str, file: str) -> Path:
         return self._mounts.storage(node, pool) / file

@@ -372,7 +372,9 @@ class Steps:
             self._perform([Delete(vm.node, name, True)])
         self._empty_trash()
         for node, name in list(self.model.images):
-            self._perform([DeleteImage(node, name)])
+            # A shared image goes from both nodes at once.
+            if (node, name) in self.model.images:
+                self._perform([DeleteImage(node, name, everywhere=True)])
         mounts = self._cluster.mounts
         left = [
             path for node in NODES for pool in POOLS for path in _files(mounts.storage(node, pool))

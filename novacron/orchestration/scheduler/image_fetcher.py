@@ -145,10 +145,16 @@ class ImageFetcher:
             for image in known.values()
             if (image.sha256, image.kind) == (meant.sha256, meant.kind)
         ]
+        absent = {one.id for one in same if self._pools.absent([one.pool])}
         # In the VM's pool it backs a thin clone, and in any shared pool it survives this node.
         return min(
             same,
-            key=lambda one: (one.id not in ids, one.pool != pool, not self._catalog.pool_id(one)),
+            key=lambda one: (
+                one.id in absent,
+                one.id not in ids,
+                one.pool != pool,
+                not self._catalog.pool_id(one),
+            ),
             default=None,
         )
 

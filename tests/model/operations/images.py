@@ -56,7 +56,8 @@ class ImportImage(Operation):
     def apply(self, model: Model) -> None:
         require(self.checksum != "wrong", "another checksum")
         require(not model.is_unmounted(self.node, {self.image.pool}), "unmounted")
-        model.images[self.node, self.name] = self.image
+        for node in NODES if self.image.pool == "shared" else [self.node]:
+            model.images[node, self.name] = self.image
         model.known_images.add(self.image.content)
 
     def pools(self, model: Model) -> set[tuple[str, str]]:
@@ -74,21 +75,32 @@ class DeleteImage(Operation):
     """Whether a disk stands on an image is the node's choice. If it deletes one that is needed, that disk
     cannot be read afterwards."""
 
+    everywhere: bool
+
     NEEDS_VM = False
     NEEDS_SPACE = False
     QUEUES = False
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
-        images = sorted(choice.model.images)
-        return cls(*choice.random.choice(images)) if images else None
+        if not choice.model.images:
+            return None
+        node, name = choice.random.choice(sorted(choice.model.images))
+        shared = choice.model.images[node, name].pool == "shared"
+        return cls(node, name, everywhere=shared or choice.random.random() < 0.5)
 
     def submit(self, node: Node) -> Any:
-        return node.call("DELETE", f"images/{self.name}")
+        return node.call("DELETE", f"{'cluster/' * self.everywhere}images/{self.name}")
 
     def apply(self, model: Model) -> None:
         image = model.images.pop((self.node, self.name))
-        require(not model.is_unmounted(self.node, {image.pool}), "unmounted")
+        if self.everywhere:
+            for node in NODES:
+                model.images.pop((node, self.name), None)
+        else:
+            require(not model.is_unmounted(self.node, {image.pool}), "unmounted")
 
     def excuse(self, model: Model) -> str:
+        if self.everywhere and model.unmounted:
+            return "unmounted"
         return "may be in use" if model.vms or model.deleted else ""
