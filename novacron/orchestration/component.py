@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.events import Events
     from novacron.orchestration.failover.service import FailoverService
     from novacron.orchestration.hosts.forwarder import Forwarder
+    from novacron.orchestration.hosts.names import NameRegistry
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
     from novacron.orchestration.images.service import ClusterImages
@@ -90,6 +91,7 @@ class Orchestration(Announcer, ObservableComponent):
     peers: Peers
     host: OwnHost
     neighbours: Neighbours
+    names: NameRegistry
     forwarder: Forwarder
     scheduler: Scheduler
     rebalancer: Rebalancer
@@ -181,6 +183,7 @@ class Orchestration(Announcer, ObservableComponent):
                 ("index images", parts.indexer.run),
                 ("retry postponed merges", parts.layers.retry_merges),
                 ("watch the other nodes", self.neighbours.run),
+                ("share the names of VMs", self._share_names),
                 ("follow renamed VMs", self._follow_renames),
                 ("exchange host reports", self._gossip),
                 ("rebalance VMs", rebalance),
@@ -213,6 +216,7 @@ class Orchestration(Announcer, ObservableComponent):
         self._gossip, self._follow_renames = swarm.gossip, swarm.follow_renames
         self.host, self.neighbours = swarm.host, swarm.neighbours
         self.forwarder, self.scheduler = swarm.forwarder, swarm.scheduler
+        self.names, self._share_names = swarm.names, swarm.share_names
         self.replicas = swarm.replicas
         self.cluster_images = swarm.cluster_images
         self.rebalancer, self.drains = swarm.rebalancer, swarm.drains

@@ -471,6 +471,12 @@ class ListAll(Request):
     )
 
 
+class OfVmName(Request):
+    """The name of a VM of any node."""
+
+    name: Name = Field(description="The name, in any letter case.")
+
+
 class OfHost(Request):
     """A node of the cluster."""
 

@@ -12,6 +12,7 @@ from novacron.orchestration.failover.hosted import HostedMachines
 from novacron.orchestration.failover.service import FailoverService
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.hosts.names import NameRegistry
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.images.service import ClusterImages
@@ -61,6 +62,7 @@ class Swarm:
             parts.events,
             parts.pools,
             parts.inventory,
+            parts.tasks,
             parts.admission,
             parts.hypervisor,
             parts.power,
@@ -70,7 +72,11 @@ class Swarm:
             mode,
         )
         self.neighbours = Neighbours(own, peers, self._report)
-        self.forwarder = Forwarder(peers, self.neighbours, parts.machines, parts.tasks, parts.trash)
+        self.names = NameRegistry(parts.inventory, parts.admission.names, self.neighbours)
+        parts.admission.names.cluster = self.names
+        self.forwarder = Forwarder(
+            peers, self.neighbours, self.names, parts.machines, parts.tasks, parts.trash
+        )
         parts.image_catalog.join(self.neighbours)
         self.cluster_images = ClusterImages(
             parts.inventory,
@@ -191,6 +197,11 @@ class Swarm:
         from novacron.orchestration.hosts.reports import Reports
 
         await Reports(store, self.neighbours, self._events, self._report).run()
+
+    async def share_names(self) -> None:
+        """Keep the names of this node's VMs in the shared state."""
+        if self._state is not None:
+            await self.names.run(await self._state.wait_started())
 
     async def follow_renames(self) -> None:
         """Keep the references of this node's VMs to those of other nodes up to date."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.hosts.neighbours import Neighbour
-    from novacron.orchestration.requests import ListAll, ListTasks, OfHost
+    from novacron.orchestration.requests import ListAll, ListTasks, OfHost, OfVmName
 
 
 class Cluster(Group):
@@ -31,6 +31,17 @@ class Cluster(Group):
             "elsewhere": _elsewhere({vm["id"] for vm in own}, neighbours),
             "nodes": [_answered(one) for one in neighbours],
         }
+
+    @operation(
+        "vm.name.release",
+        "DELETE /cluster/vm-names/{name}",
+        action="vm.edit",
+        answer="ReleasedName",
+    )
+    async def release_name(self, caller: Caller, request: OfVmName) -> JsonObject:
+        """Free the name of a VM whose node does not answer. Nothing is deleted: if the VM returns, it is a
+        duplicate, to be named as `NAME@NODE`."""
+        return await self._orchestration.names.release(request.name)
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
     async def tasks(self, caller: Caller, request: ListTasks) -> JsonObject:

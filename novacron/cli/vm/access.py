@@ -15,7 +15,7 @@ from typing import Any
 
 from novacron import rights
 from novacron.cli.actions import add_node_action, part
-from novacron.cli.client import CHANGE_DEADLINE, client_for
+from novacron.cli.client import CHANGE_DEADLINE, NodeClient, client_for
 from novacron.cli.context_file import LOCAL
 from novacron.cli.follower import Follower
 from novacron.cli.output.failure import print_error
@@ -245,6 +245,18 @@ def connect_port(args: argparse.Namespace) -> int:
     return 0
 
 
+def _user_and_vm(client: NodeClient, given: str) -> tuple[str, Any]:
+    """Reads [USER@]NAME[@NODE]. With one @ it is USER@NAME, unless there is no VM but a node of that name."""
+    first, at, rest = given.partition("@")
+    user, name = (first, rest) if at else ("", first)
+    try:
+        return user, client.get(f"vms/{part(name)}", "")
+    except ApiError:
+        if not user or not any(node["name"] == name for node in client.get("nodes")["nodes"]):
+            raise
+    return "", client.get(f"vms/{part(given)}", "")
+
+
 def run_ssh(args: argparse.Namespace) -> int:
     arguments = _rest(args, short=False)
     if shutil.which("ssh") is None:
@@ -253,10 +265,7 @@ def run_ssh(args: argparse.Namespace) -> int:
             why="it is not installed",
             remedy="install it, on Debian and Ubuntu with: apt install openssh-client",
         )
-    # A machine's name has no @, but its node may follow one.
-    first, at, rest = args.name.partition("@")
-    user, name = (first, rest) if at else ("", first)
-    vm = client_for(args).get(f"vms/{part(name)}", "")
+    user, vm = _user_and_vm(client_for(args), args.name)
     proxy = [sys.executable, "-m", "novacron", "vm", "port", vm["id"], "22", *node_arguments(args)]
     options = {
         "ProxyCommand": shlex.join(proxy).replace("%", "%%"),

@@ -158,6 +158,18 @@ def register(actions: Subparsers) -> None:
     rename.add_argument("new", type=name, metavar="NEW", help="its new name")
     add_quiet_option(rename)
 
+    release = add_node_action(
+        actions,
+        "release-name",
+        release_name,
+        "free the name of a VM whose node is lost",
+        "Free the name of a VM whose node does not answer, so that another VM can have it. Nothing is\n"
+        "deleted. If the old VM returns, both have the name: write NAME@NODE, and rename one.",
+        [("novacron vm release-name web", "before web is imported from a backup")],
+    )
+    release.add_argument("name", type=name, metavar="NAME", help="the name")
+    add_quiet_option(release)
+
 
 def _add_hardware(parser: argparse._ActionsContainer) -> None:
     add_options(parser, "hardware")
@@ -227,7 +239,9 @@ def _given(body: Mapping[str, Any]) -> dict[str, Any]:
 
 def _created(work: Work, task: Task) -> str:
     """The summary of a new machine: where it is, and how to get in."""
-    vm = work.client.get(f"vms/{part(task['subject'])}", "")
+    # By its id where that is known: a node that was cut off may have a VM of the same name.
+    created = (task.get("result") or {}).get("vm") or {}
+    vm = work.client.get(f"vms/{part(created.get('id') or task['subject'])}", "")
     shown = cell(vm["name"])
     # A node of an older release does not say where.
     several = vm.get("node") and (work.client.node or len(work.client.get("nodes")["nodes"]) > 1)
@@ -286,4 +300,14 @@ def rename_vm(args: argparse.Namespace) -> int:
         print(as_json(vm))
     elif not args.quiet:
         print(f"{cell(args.name)} is now {cell(vm['name'])}")
+    return 0
+
+
+def release_name(args: argparse.Namespace) -> int:
+    released = client_for(args).delete(f"cluster/vm-names/{part(args.name)}")
+    if args.json:
+        print(as_json(released))
+    elif not args.quiet:
+        nodes = ", ".join(cell(vm["node"]) for vm in released["vms"])
+        print(f"the name {cell(args.name)} is released from {nodes}; no VM was deleted")
     return 0

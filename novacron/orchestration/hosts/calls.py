@@ -31,6 +31,8 @@ class HostQuery(PeerMessage):
 
     number: int | None = None
     """The version that the caller has; the VMs are left out while it is current."""
+    changes_only: bool | None = None
+    """What has changed since :attr:`number` will do. Earlier releases answer with all VMs."""
     find: str | None = None
     """Only the VMs that this name or id may mean."""
     about: tuple[str, ...] | None = None
@@ -51,6 +53,11 @@ class HostReport(PeerMessage):
     """For :func:`novacron.orchestration.hosts.status.read_host`."""
     number: int = 0
     vms: ListedVms | None = None
+    changed: ListedVms | None = None
+    """With :attr:`removed`, instead of :attr:`vms`: what differs from the version that the caller has."""
+    removed: tuple[str, ...] | None = None
+    reserving: str | None = None
+    """Id of the VM that is about to get the name that was searched for."""
     about: tuple[Hearsay, ...] | None = None
 
 

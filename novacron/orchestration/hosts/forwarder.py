@@ -39,11 +39,12 @@ from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
 from novacron.security import Principal
 from novacron.units import MIB
-from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError, VmUnresponsiveError
+from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron.orchestration.hosts.names import NameRegistry
     from novacron.orchestration.tasks.queue import Tasks
     from novacron.orchestration.vms.service import Machines
     from novacron.orchestration.vms.trash.service import Trash
@@ -71,8 +72,15 @@ _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
 
 class Forwarder:
     def __init__(
-        self, peers: Peers, neighbours: Neighbours, machines: Machines, tasks: Tasks, trash: Trash
+        self,
+        peers: Peers,
+        neighbours: Neighbours,
+        names: NameRegistry,
+        machines: Machines,
+        tasks: Tasks,
+        trash: Trash,
     ) -> None:
+        self._names = names
         self._trash = trash
         self._peers = peers
         self._neighbours = neighbours
@@ -84,8 +92,6 @@ class Forwarder:
     async def owner(self, request: BaseModel, principal: Principal, node: str = "") -> Node | None:
         """The node that *request* is about; None: this one, also where nothing says another.
 
-        A machine or task of this node goes before others of the same name: it costs nothing to look.
-
         Args:
           node: The one that the caller named.
 
@@ -95,9 +101,12 @@ class Forwarder:
             found = self._neighbours.find(node)
             return None if found.id == self._neighbours.own.id else found
         if vm := getattr(request, "vm", None):
-            if self._machines.has(vm) or not self._peers.all():
+            if not self._peers.all():
                 return None
-            neighbour = await self._neighbours.owner(vm)
+            if self._machines.has(vm):
+                await self._names.check_unambiguous(vm)
+                return None
+            neighbour = await self._neighbours.owner(vm, self._names.still_has_name)
             return neighbour.node if neighbour else None
         if task := getattr(request, "task", None):
             return await self._owner_of_task(task, principal)
@@ -228,13 +237,7 @@ class Forwarder:
             self._tasks.popitem(last=False)
 
     async def _owner_of_task(self, reference: str, principal: Principal) -> Node | None:
-        try:
-            self._own_tasks.view(reference)
-        except VmNotFoundError:
-            pass
-        else:
-            return None
-        if not self._peers.all():
+        if self._own_tasks.has(reference) or not self._peers.all():
             return None
         if reference in self._tasks:
             return self._tasks[reference]

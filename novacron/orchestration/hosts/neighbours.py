@@ -9,20 +9,20 @@ from __future__ import annotations
 import difflib
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Literal
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
 from novacron.orchestration.hosts.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
 from novacron.orchestration.hosts.status import HostStatus, read_host
+from novacron.orchestration.hosts.vm_list import VmList
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
-from novacron.orchestration.references import SHORTEST
+from novacron.orchestration.references import SHORTEST, ambiguous_name
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
@@ -60,7 +60,7 @@ class Neighbour(Record):
     """When it answered last, in seconds since the epoch; None: never since this node started."""
     host: HostStatus | None = None
     """As it said last."""
-    machines: Sequence[JsonObject] = ()
+    machines: VmList = VmList()
     """In short, as it said last."""
     number: int = 0
     """The version of this list, which grows when something changes there."""
@@ -68,6 +68,26 @@ class Neighbour(Record):
     @property
     def status(self) -> str:
         return STATUS[self.state]
+
+
+class Search(Record):
+    """What the other nodes have under a name or id."""
+
+    found: Mapping[str, tuple[Neighbour, str]]
+    """Node and name by VM id; from its last report where a node does not answer."""
+    reserving: Mapping[str, Node]
+    """The nodes that are giving the name to a VM, by its id."""
+    answered: Collection[str]
+    """Ids of nodes."""
+
+
+class _Report(Record):
+    """A node's report by gossip, with all its VMs."""
+
+    host: HostStatus | str
+    """Or why it is invalid."""
+    number: int
+    vms: VmList
 
 
 Answer = HostReport | Room | NovaCronError
@@ -86,7 +106,7 @@ class Neighbours:
         self._peers = peers
         self._report = report
         self._known: dict[str, Neighbour] = {}
-        self._reports: dict[str, HostReport] = {}
+        self._reports: dict[str, _Report] = {}
         """The last of each node that has come by gossip."""
         HOST_READ.serve(peers, self._answer)
 
@@ -101,22 +121,30 @@ class Neighbours:
                 if one.state == "answers" and id in seen and reported == one.number:
                     self._known[id] = one._replace(heard_at=time.time())
                 else:
-                    questions[id] = HostQuery(number=one.number or None)
+                    # The reports bring what changes without an event.
+                    changes_only = True if id in self._reports else None
+                    questions[id] = HostQuery(number=one.number or None, changes_only=changes_only)
             await self._look(LONG_PATIENCE, questions)
             await trio.sleep(EVERY)
 
     def hear(self, id: str, report: HostReport | None) -> None:
         """Take what a node says of itself unasked, perhaps by way of others; None: it says nothing any more."""
-        node = next((node for node in self._peers.all() if node.id == id), None)
-        if report is None or node is None:
+        if report is None:
             self._reports.pop(id, None)
             return
-        self._reports[id] = report
-        before = self._known.get(id, Neighbour(node, "silent"))
+        vms = self._reports[id].vms if id in self._reports else VmList()
+        self._reports[id] = _read(report, vms)
+        self._take_report(id)
+
+    def _take_report(self, id: str) -> None:
+        node = next((node for node in self._peers.all() if node.id == id), None)
+        if node is None:
+            return
+        before, report = self._known.get(id, Neighbour(node, "silent")), self._reports[id]
         if report.number < before.number:
             # An answer was quicker.
             return
-        one = self._judged(node, report)
+        one = self._reported(node, report)
         if id not in self._peers.sees():
             why = before.why or "there is no session with it"
             one = one._replace(state="silent", why=why, heard_at=before.heard_at)
@@ -142,11 +170,23 @@ class Neighbours:
         await self._look(patience, {node.id: HostQuery() for node in self._peers.all()})
         return self.known()
 
+    async def look_for_changes(self) -> Sequence[Neighbour]:
+        """As :meth:`look`, at a cost that does not grow with the VMs. Each is as of its last event, so
+        figures such as its uptime are old."""
+        questions = {
+            one.node.id: HostQuery(number=one.number or None, changes_only=True)
+            for one in self.known()
+        }
+        await self._look(PATIENCE, questions)
+        return self.known()
+
     async def _look(self, patience: float, questions: Mapping[str, HostQuery]) -> None:
         earlier = dict(self._reports)
+        # An answer builds on the version that was asked with, whatever comes meanwhile.
+        lists = {id: one.machines for id, one in self._known.items()}
         answers = await self._ask_all(questions, patience)
         self._known = {
-            node.id: self._judged(node, answers[node.id])
+            node.id: self._judged(node, answers[node.id], lists.get(node.id, VmList()))
             if node.id in answers
             else self._known[node.id]._replace(node=node)
             for node in self._peers.all()
@@ -156,7 +196,7 @@ class Neighbours:
             # What has come while the slowest was waited for may be newer than an answer.
             report = self._reports.get(id)
             if report and report is not earlier.get(id) and report.number > one.number:
-                self.hear(id, report)
+                self._take_report(id)
         states = Counter(one.state for one in self._known.values())
         for state, status in STATUS.items():
             NODES.set(states[state], status)
@@ -164,19 +204,20 @@ class Neighbours:
         if unheard:
             await self._ask_about(unheard)
 
-    def _judged(self, node: Node, answer: Answer) -> Neighbour:
+    def _judged(self, node: Node, answer: Answer, vms: VmList) -> Neighbour:
         before = self._known.get(node.id, Neighbour(node, "silent"))
         if isinstance(answer, NovaCronError):
             why = answer.why if isinstance(answer, UnknownRequestError) else str(answer)
             return before._replace(node=node, state="silent", why=why)
         if isinstance(answer, Room):
             return _of_an_older_release(node, answer)
-        try:
-            host = read_host(answer.host or {})
-        except (TypeError, ValueError, KeyError) as exc:
-            return before._replace(node=node, state="silent", why=f"invalid host report: {exc}")
-        vms = before.machines if answer.vms is None else answer.vms
-        return Neighbour(node, "answers", "", time.time(), host, vms, answer.number)
+        return self._reported(node, _read(answer, vms))
+
+    def _reported(self, node: Node, report: _Report) -> Neighbour:
+        if isinstance(report.host, str):
+            before = self._known.get(node.id, Neighbour(node, "silent"))
+            return before._replace(node=node, state="silent", why=report.host)
+        return Neighbour(node, "answers", "", time.time(), report.host, report.vms, report.number)
 
     async def _ask_about(self, unheard: Sequence[str]) -> None:
         """Ask the others about nodes that have not answered since this one started."""
@@ -190,7 +231,7 @@ class Neighbours:
                 # A later release may describe hosts in another way; only this hint is lost by that.
                 with suppress(TypeError, ValueError, KeyError):
                     if one.node.id not in self._reports:
-                        one = one._replace(host=read_host(heard.host), machines=heard.vms)
+                        one = one._replace(host=read_host(heard.host), machines=VmList(heard.vms))
                     self._known[one.node.id] = one._replace(heard_at=heard.heard_at)
 
     async def _answer(self, node: str, query: HostQuery) -> HostReport:
@@ -251,23 +292,13 @@ class Neighbours:
 
     # --- Where a machine is ----------------------------------------------------------------------
 
-    async def owner(self, reference: str) -> Neighbour | None:
-        """The node that has the machine *reference*; None: nobody has one that is called anything like it.
-
-        Raises:
-          VmNotFoundError: none has it that can be asked.
-          VmInvalidError: several have one of that name.
-          VmUnresponsiveError: one had it and does not answer.
-        """
-        for one in self.known():
-            # By its whole id there is nothing to compare, and it may be asked for often.
-            if one.state == "answers" and any(vm["id"] == reference for vm in one.machines):
-                return one
+    async def search(self, reference: str) -> Search:
+        """Ask all nodes for the VMs that *reference* may mean."""
         answers = await self._ask_all(
             {node.id: HostQuery(find=reference) for node in self._peers.all()}, PATIENCE
         )
         found: dict[str, tuple[Neighbour, str]] = {}
-        mute = []
+        reserving, answered = {}, set()
         # One that moves may be on two; the one that answers counts.
         asked = [one for one in self.known() if one.node.id in answers]
         for one in sorted(
@@ -278,23 +309,50 @@ class Neighbours:
                 one = one._replace(state="silent", why=str(answer))
                 matching = [vm for vm in one.machines if is_meant(reference, vm)]
             elif isinstance(answer, Room):
-                one, matching = one._replace(state="older"), []
+                matching = []
             else:
                 one, matching = one._replace(state="answers"), answer.vms or []
-            mute += [one.node.name] if one.state != "answers" else []
+                answered.add(one.node.id)
+                if answer.reserving is not None:
+                    reserving[answer.reserving] = one.node
             found |= {vm["id"]: (one, vm["name"]) for vm in matching}
+        return Search(found, reserving, answered)
+
+    async def owner(
+        self,
+        reference: str,
+        still_has_name: Callable[[Neighbour, str, str], bool] = lambda *_: True,
+    ) -> Neighbour | None:
+        """The node that has the machine *reference*; None: nobody has one that is called anything like it.
+
+        Args:
+          still_has_name: Whether the VM with this id and name, of a node that does not answer, competes with
+            others of its name.
+
+        Raises:
+          VmNotFoundError: none has it that can be asked.
+          VmInvalidError: several have one of that name.
+          VmUnresponsiveError: one had it and does not answer.
+        """
+        for one in self.known():
+            # By its whole id there is nothing to compare, and it may be asked for often.
+            if one.state == "answers" and one.machines.get(reference) is not None:
+                return one
+        found, _, answered = await self.search(reference)
         wanted = reference.lower()
         found = {id: pair for id, pair in found.items() if pair[1].lower() == wanted} or found
+        found = {
+            id: (one, name)
+            for id, (one, name) in found.items()
+            if one.state == "answers" or still_has_name(one, id, name)
+        } or found
         if not found:
+            mute = [one.node.name for one in self.known() if one.node.id not in answered]
             self._check_unknown(reference, mute)
             return None
         if len(found) > 1:
-            places = sorted(f"{name}@{one.node.name}" for one, name in found.values())
-            raise VmInvalidError(
-                f"{reference} may be any of several virtual machines",
-                why=f"there are {', '.join(places)}",
-                remedy="name one of them so, or by its id",
-            )
+            vms = [(id, name, one.node.name) for id, (one, name) in found.items()]
+            raise ambiguous_name(reference, vms)
         [(one, name)] = found.values()
         if one.state != "answers" and one.node.id not in self._peers.sees():
             # One that is busy and has a session is asked all the same: that takes its time.
@@ -354,6 +412,18 @@ def is_meant(reference: str, machine: Mapping[str, str]) -> bool:
     return machine["name"].lower() == wanted or (
         len(wanted) >= SHORTEST and machine["id"].startswith(wanted)
     )
+
+
+def _read(report: HostReport, vms: VmList) -> _Report:
+    """*vms*: the list that the changes in *report* build on."""
+    if report.vms is not None:
+        vms = VmList(report.vms)
+    elif report.changed or report.removed:
+        vms = vms.updated(report.changed or (), report.removed or ())
+    try:
+        return _Report(read_host(report.host or {}), report.number, vms)
+    except (TypeError, ValueError, KeyError) as exc:
+        return _Report(f"invalid host report: {exc}", report.number, vms)
 
 
 def _of_an_older_release(node: Node, room: Room) -> Neighbour:

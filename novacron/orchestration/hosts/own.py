@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from novacron import __version__
+from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.network import fastest_bps, interfaces
 from novacron.errors import NovaCronError
 from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
-from novacron.orchestration.hosts.neighbours import is_meant
 from novacron.orchestration.hosts.status import (
     HeldImage,
     HostStatus,
@@ -22,7 +22,9 @@ from novacron.orchestration.hosts.status import (
     Processor,
     processor,
 )
+from novacron.orchestration.hosts.vm_list import VmList
 from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
@@ -49,6 +51,7 @@ class OwnHost:
         events: Events,
         pools: Pools,
         inventory: Inventory,
+        tasks: Tasks,
         admission: Admission,
         hypervisor: Hypervisor,
         power: Power,
@@ -61,6 +64,7 @@ class OwnHost:
         self._events = events
         self._pools = pools
         self._inventory = inventory
+        self._tasks = tasks
         self._admission = admission
         self._hypervisor = hypervisor
         self._power = power
@@ -71,14 +75,41 @@ class OwnHost:
         self._processor: Processor | None = None
         self._network_bps = 0
         self._spaces: dict[str, PoolSpace] = {}
+        self._vms, self._vms_number = VmList(), 0
 
     async def report(self, query: HostQuery) -> HostReport:
         if query.find is not None:
-            return HostReport(vms=[vm for vm in self._machines.list() if is_meant(query.find, vm)])
+            return HostReport(
+                vms=list(self._machines.listed(self._inventory.matching(query.find))),
+                reserving=self._admission.names.reserved_for(query.find),
+            )
         number = self._events.number
         host = (await self.status()).to_wire()
-        vms = None if query.number == number else list(self._machines.list())
-        return HostReport(host=host, number=number, vms=vms)
+        if query.number == number:
+            return HostReport(host=host, number=number)
+        if query.changes_only and query.number and (changes := self._changes(query.number)):
+            return HostReport(
+                host=host, number=number, changed=list(changes[0]), removed=changes[1]
+            )
+        return HostReport(host=host, number=number, vms=list(self._machines.list()))
+
+    def vms(self) -> VmList:
+        """This node's VMs, each as of its last event."""
+        changes = self._changes(self._vms_number)
+        self._vms = self._vms.updated(*changes) if changes else VmList(self._machines.list())
+        self._vms_number = self._events.number
+        return self._vms
+
+    def _changes(self, number: int) -> tuple[Sequence[JsonObject], tuple[str, ...]] | None:
+        """The VMs with events since the version *number*, and the ids that are none here; None: not known."""
+        if self._events.lost(number - 1):
+            return None
+        ids: set[str] = set()
+        for event in self._events.since(number - 1, "vm,task", None):
+            ids.update([event.subject] if event.kind == "vm" else self._tasks.holds(event.subject))
+        vms = self._inventory.machines
+        changed = self._machines.listed(vms[id] for id in ids if id in vms)
+        return changed, tuple(id for id in ids if id not in vms)
 
     async def status(self) -> HostStatus:
         if self._processor is None:
@@ -106,6 +137,7 @@ class OwnHost:
             if self._hypervisor.last_qemu
             else (),
             spec_version=SPEC_VERSION,
+            reserves_names=True,
             has_qemu=not self._hypervisor.qemu_missing,
             network_bps=self._network_bps,
             labels=self._labels,

@@ -1,4 +1,4 @@
-"""Reports about hosts and machines, as records of gossip: a change is report once, and nobody has to ask.
+"""Reports about hosts and machines, as records of gossip: a change is reported once, and nobody has to ask.
 
 A node has the records ``host``, ``vm/ID`` for each machine, and ``number``, which it writes last.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,7 +16,7 @@ import trio
 
 from novacron.cluster.state.errors import StateCompactedError, StateError
 from novacron.cluster.state.gossip.store import PREFIX, owner_of, prefix_of
-from novacron.cluster.state.store import Delete, Put, StateStore
+from novacron.cluster.state.store import Change, Delete, Entry, Put, StateStore
 from novacron.component import JsonObject
 from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
@@ -61,37 +61,55 @@ class Reports:
     # --- This node -------------------------------------------------------------------------------
 
     async def _report_always(self) -> None:
-        calm = False
+        """Reports the VMs that had an event, and now and then all: some fields change without one."""
+        written = await self._records(self._neighbours.own.id)
+        number, complete_at = None, trio.current_time()
         while True:
-            report = await self._report(HostQuery())
+            if trio.current_time() >= complete_at:
+                number, complete_at = None, trio.current_time() + EVERY
+            query = HostQuery(number=number, changes_only=True) if number else HostQuery()
+            report = await self._report(query)
+            number = report.number
             try:
-                await self._publish(report, calm=calm)
+                await self._publish(report, written)
             except StateError as exc:
                 log.warning("other nodes have to ask this one for its machines: %s", exc)
                 await self._store.delete(self._own + NUMBER)
+                written.pop(NUMBER, None)
                 await trio.sleep(EVERY)
             await trio.sleep(GATHER)
-            calm = not (await self._events.read(report.number - 1, EVERY))["events"]
+            with trio.move_on_at(complete_at):
+                await self._events.wait_past(number - 1)
 
-    async def _publish(self, report: HostReport, *, calm: bool) -> None:
-        """Write what differs. A new number alone is news only once it is *calm*: each step of a task makes one."""
-        had = await self._records(self._neighbours.own.id)
-        wanted = {
-            VM + vm["id"]: json.dumps({**vm, "uptime_seconds": None}).encode()
-            for vm in report.vms or ()
-        }
+    async def _publish(self, report: HostReport, written: dict[str, bytes]) -> None:
+        """Write what differs from *written*. A new number alone is news only in a complete report: each step
+        of a task makes one."""
+        wanted: dict[str, bytes | None] = {VM + id: None for id in report.removed or ()}
+        if report.vms is not None:
+            wanted = {key: None for key in written if key.startswith(VM)}
+        for vm in report.vms or report.changed or ():
+            wanted[VM + vm["id"]] = json.dumps({**vm, "uptime_seconds": None}).encode()
         host = json.dumps(report.host).encode()
-        if HOST not in had or _steady(had[HOST]) != _steady(host):
+        if HOST not in written or _steady(written[HOST]) != _steady(host):
             wanted[HOST] = host
-        changes: list[Put | Delete] = [
-            *(Delete(self._own + key) for key in had if key.startswith(VM) and key not in wanted),
-            *(Put(self._own + key, one) for key, one in wanted.items() if one != had.get(key)),
-        ]
+        changes = [(key, value) for key, value in wanted.items() if value != written.get(key)]
         number = str(report.number).encode()
-        if changes or (calm and number != had.get(NUMBER)):
-            changes.append(Put(self._own + NUMBER, number))
+        if changes or (report.vms is not None and number != written.get(NUMBER)):
+            changes.append((NUMBER, number))
         for start in range(0, len(changes), BATCH):
-            await self._store.commit((), changes[start : start + BATCH])
+            batch = changes[start : start + BATCH]
+            await self._store.commit(
+                (),
+                [
+                    Delete(self._own + key) if value is None else Put(self._own + key, value)
+                    for key, value in batch
+                ],
+            )
+            for key, value in batch:
+                if value is None:
+                    del written[key]
+                else:
+                    written[key] = value
 
     async def _records(self, node: str) -> dict[str, bytes]:
         listing = await self._store.list(prefix_of(node), "eventual")
@@ -101,13 +119,28 @@ class Reports:
 
     async def _follow(self) -> None:
         listing = await self._store.list(PREFIX, "eventual")
-        keys = {entry.key for entry in listing.entries}
+        changes: Sequence[Entry | Change] = listing.entries
+        # The changes of the nodes whose earlier records are known, until their number follows.
+        unread: dict[str, dict[str, bytes | None]] = {}
         async with self._store.watch(PREFIX, listing.revision) as watch:
             while True:
-                for node in {owner_of(key) for key in keys} - {self._neighbours.own.id}:
-                    if prefix_of(node) + NUMBER in keys:
-                        self._neighbours.hear(node, _read(await self._records(node)))
-                keys = {change.key for change in await watch.next()}
+                numbered = set()
+                for key, value, _ in changes:
+                    node = owner_of(key)
+                    name = key.removeprefix(prefix_of(node))
+                    if node in unread:
+                        unread[node][name] = value
+                    if name == NUMBER and node != self._neighbours.own.id:
+                        numbered.add(node)
+                for node in numbered:
+                    if node in unread:
+                        report = _read(unread.pop(node), complete=False)
+                    else:
+                        report = _read(await self._records(node), complete=True)
+                    if report is not None:
+                        unread[node] = {HOST: json.dumps(report.host).encode()}
+                    self._neighbours.hear(node, report)
+                changes = await watch.next()
 
 
 def _steady(record: bytes) -> JsonObject:
@@ -116,13 +149,22 @@ def _steady(record: bytes) -> JsonObject:
     return {**host, "sees": sorted(host["sees"]), "pools": [pool["name"] for pool in host["pools"]]}
 
 
-def _read(records: dict[str, bytes]) -> HostReport | None:
-    """As their node would answer; None: they are not all there, or mean nothing here."""
+def _read(records: Mapping[str, bytes | None], *, complete: bool) -> HostReport | None:
+    """As their node would answer; None: host or number is missing, or they mean nothing here.
+
+    Args:
+      complete: Whether these are all its VMs, or those that have changed.
+    """
     try:
-        vms = [json.loads(value) for key, value in records.items() if key.startswith(VM)]
+        of_vms = {key.removeprefix(VM): one for key, one in records.items() if key.startswith(VM)}
+        vms = [json.loads(value) for value in of_vms.values() if value is not None]
         for vm in vms:
             if vm.get("started_at") is not None:
                 vm["uptime_seconds"] = max(0.0, time.time() - vm["started_at"])
-        return HostReport(host=json.loads(records[HOST]), vms=vms, number=int(records[NUMBER]))
+        host, number = json.loads(records[HOST] or b""), int(records[NUMBER] or b"")
+        if complete:
+            return HostReport(host=host, number=number, vms=vms)
+        removed = tuple(id for id, value in of_vms.items() if value is None)
+        return HostReport(host=host, number=number, changed=vms, removed=removed)
     except (AttributeError, KeyError, TypeError, ValueError):
         return None

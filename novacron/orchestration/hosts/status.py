@@ -73,6 +73,8 @@ class HostStatus(Record):
     """False: it runs no VMs, and does not limit their hardware."""
     spec_version: int = FIRST_SPEC_VERSION
     """The newest VM spec that it can hold."""
+    reserves_names: bool = False
+    """Whether its VMs are in the collection ``vm-names``."""
 
     def to_wire(self) -> JsonObject:
         return self._asdict() | {

@@ -86,7 +86,7 @@ class Preflight:
     async def _node(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         if vm.id in self._inventory.machines:
             raise VmConflictError(f"{vm.name} is on this node already")
-        return "it accepts VMs, and has none of this name"
+        return "it accepts VMs"
 
     async def _processor(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         model = vm.cpu_model or CPU_MODEL

@@ -79,6 +79,7 @@ class Replicas:
         """Make a new machine from a replica. No fence is needed: it shares nothing with the old one."""
         arguments = CloneReplicaTask(id=self._find(wanted.replica).machine.id)
         self._admission.check_new(wanted.name)
+        await self._admission.names.check(wanted.name)
         return await self._tasks.enqueue(arguments, wanted.name, caller=caller)
 
     async def _clone(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
@@ -94,10 +95,10 @@ class Replicas:
                 task.progress(f"copying {disk.name}")
                 source = Volume(disk.pool, replica_files.whole_file(original.id, disk))
                 await driver_for(pools, disk.pool).copy_from(copy.file, source)
-        inventory.check_name(clone.name)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
-        await task.commit(inventory.to_record(clone), result=result)
-        inventory.cache(clone)
+        async with self._admission.names.reserving(clone.name, clone.id):
+            await task.commit(inventory.to_record(clone), result=result)
+            inventory.cache(clone)
 
     async def _remove_clone_files(self, step: RemoveCloneFiles) -> None:
         if step.machine.id not in self._inventory.machines:

@@ -6,13 +6,14 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.hosts.neighbours import Neighbour
 from novacron.orchestration.hosts.status import HostStatus
+from novacron.orchestration.hosts.vm_list import RUNNING_STATES
 from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
@@ -22,10 +23,6 @@ from novacron.vm.versions import required_version
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision, Fleet
-
-
-RUN: Final = ("running", "paused")
-"""States of machines that take processors and memory."""
 
 
 async def fleet(hosts: Iterable[Host], full: float) -> Fleet:
@@ -50,7 +47,8 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
         # An older node says nothing of its processors.
         CPUS: status.cpus_limit - status.cpus_committed if status.cpus_limit else inf,
         MEMORY: status.memory_limit_bytes - status.memory_committed_bytes,
-        NETWORK: speed - sum(vm.get("network_bps", 0) for vm in machines if vm["state"] in RUN),
+        NETWORK: speed
+        - sum(vm.get("network_bps", 0) for vm in machines if vm["state"] in RUNNING_STATES),
     }
     return Host(
         id=status.id,
@@ -75,15 +73,18 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
     )
 
 
-def host_of_neighbour(one: Neighbour, *, takes_calls: bool = True) -> Host:
+def host_of_neighbour(
+    one: Neighbour, *, takes_calls: bool = True, vms: Iterable[JsonObject] | None = None
+) -> Host:
     """Args:
     takes_calls: Whether a node of an older release will not do: it takes machines that move, and no calls.
+    vms: Those of its VMs that count; None: all.
     """
     status = one.host or HostStatus(one.node.id, one.node.name, "")
     barred = "it does not answer" if one.state == "silent" else ""
     if one.state == "older" and takes_calls:
         barred = f"its release, {status.version}, takes no machines from here"
-    return host_of(status, one.machines, barred)
+    return host_of(status, one.machines if vms is None else vms, barred)
 
 
 def need_of(machine: Vm, own: HostStatus, *, runs: bool) -> Need:

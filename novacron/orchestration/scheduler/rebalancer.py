@@ -13,11 +13,11 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.hosts.vm_list import RUNNING_STATES
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import MigrateVm, OfTask, Rebalance, WatchTask
 from novacron.orchestration.scheduler.candidates import (
-    RUN,
     fleet,
     host_of,
     host_of_neighbour,
@@ -182,7 +182,7 @@ class Rebalancer:
         machines, ids = [], {}
         for index, host in enumerate(found.hosts):
             for vm in lists.get(host.id, ()):
-                if vm["state"] in RUN:
+                if vm["state"] in RUNNING_STATES:
                     machines.append(Placed(need_of_listed(vm), index))
                     ids[vm["name"], index] = vm["id"]
         return _Scene(found, machines, ids)

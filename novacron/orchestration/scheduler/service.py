@@ -120,8 +120,10 @@ class Scheduler:
         Raises NovaCronError: no node can take it, and nothing was made.
         """
         if here or not self._peers.all():
+            neighbours = await self._neighbours.look_for_changes()
+            await self._machines.check_name(wanted.name)
             wanted = wanted if here else self._named(wanted, ())
-            model = await self._cpu_model(wanted.cpu_model, await self._neighbours.look())
+            model = await self._cpu_model(wanted.cpu_model, neighbours)
             return await self._create_here(wanted.model_copy(update={"cpu_model": model}), caller)
         wanted, decision = await self._decide(wanted)
         self._log(wanted.name, decision)
@@ -146,15 +148,16 @@ class Scheduler:
 
     async def _decide(self, wanted: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
         """The request as every node understands it, and who can take it."""
-        neighbours = await self._neighbours.look()
+        neighbours = await self._neighbours.look_for_changes()
+        await self._machines.check_name(wanted.name)
         model = await self._cpu_model(wanted.cpu_model, neighbours)
         own = await self._own.status()
         wanted = self._named(wanted, neighbours)
         images = await self._fetcher.needed(wanted)
-        hosts = [
-            host_of(own, self._machines.list()),
-            *map(host_of_neighbour, neighbours),
-        ]
+        own_vms, related = self._own.vms(), (*wanted.near, *wanted.away_from)
+        hosts = [host_of(own, own_vms.concerning(wanted.name, related))]
+        for one in neighbours:
+            hosts.append(host_of_neighbour(one, vms=one.machines.concerning(wanted.name, related)))
         changes: JsonObject = {field: image.sha256 for field, image in images.items()}
         wanted = wanted.model_copy(update=changes | {"cpu_model": model})
         need = Need(
@@ -179,8 +182,8 @@ class Scheduler:
         decided = await fleet(hosts, self._fill_to)
         if wanted.start:
             listed = {
-                own.id: self._machines.list(),
-                **{one.node.id: one.machines for one in neighbours},
+                own.id: own_vms.running(),
+                **{one.node.id: one.machines.running() for one in neighbours},
             }
             life = Life(wanted.name, wanted.cpus, wanted.memory_bytes, time.time())
             lives = await self._learner.foresee(decided, listed, [life])
@@ -208,21 +211,15 @@ class Scheduler:
     def _named(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
         """The request with the names of other machines as these spell them.
 
-        Raises:
-          VmConflictError: some node has a machine of that name.
-          VmNotFoundError: none has one that it is to be near to or away from.
+        Raises VmNotFoundError: no node has one that it is to be near to or away from.
         """
-        self._inventory.check_name(wanted.name)
-        names = {one.name.lower(): one.name for one in self._inventory.machines.values()}
-        for one in neighbours:
-            theirs = {vm["name"].lower(): vm["name"] for vm in one.machines}
-            if wanted.name.lower() in theirs:
-                raise VmConflictError(
-                    f"there is a virtual machine {wanted.name} already",
-                    why=f"{one.node.name} has it",
-                    remedy="choose another name, or a node with --on to have two of that name",
-                )
-            names |= theirs
+        lists = [self._own.vms(), *(one.machines for one in neighbours)]
+        names = {
+            name.lower(): vm["name"]
+            for name in (*wanted.near, *wanted.away_from)
+            for vms in lists
+            for vm in vms.named(name)
+        }
         found = {}
         for field in ("near", "away_from"):
             given = getattr(wanted, field)
@@ -244,7 +241,7 @@ class Scheduler:
         for name in wanted.after:
             # Machines wait for others of the same node alone.
             for one in neighbours:
-                if any(vm["name"].lower() == name.lower() for vm in one.machines):
+                if one.machines.named(name):
                     return one.node.id
             return self._neighbours.own.id
         return ""
@@ -321,7 +318,9 @@ class Scheduler:
     async def edit(self, wanted: EditVm) -> JsonObject:
         """Change a VM of this node. What ``auto`` and the levels of x86-64 mean depends on all nodes."""
         if wanted.cpu_model is not None:
-            model = await self._cpu_model(wanted.cpu_model, await self._neighbours.look())
+            model = await self._cpu_model(
+                wanted.cpu_model, await self._neighbours.look_for_changes()
+            )
             wanted = wanted.model_copy(update={"cpu_model": model})
         return await self._machines.edit(wanted)
 

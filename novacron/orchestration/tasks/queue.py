@@ -12,6 +12,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, TypeVar
 
 import trio
@@ -22,7 +23,7 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError
 from novacron.orchestration.events import Events
-from novacron.orchestration.references import find
+from novacron.orchestration.references import find, matching_ids
 from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.tasks.entry import Entry
 from novacron.orchestration.tasks.progress import Progress, Speed
@@ -100,6 +101,8 @@ class Tasks:
         self._events = events
         self._settings = settings
         self._entries: dict[str, Entry] = {}
+        self._unfinished: dict[str, Entry] = {}
+        """Those that wait, run or owe a rollback, oldest first. The others are only history."""
         self._handlers: dict[str, Handler] = {}
         self._rollbacks = Rollbacks(self._save)
         self._held: set[str] = set()
@@ -185,31 +188,35 @@ class Tasks:
         # A task that is stored but unknown here would run unexpectedly after the next restart.
         with trio.CancelScope(shield=True):
             await self._records.apply(self._put(task))
-        self._entries[task.id] = entry
+        self._entries[task.id] = self._unfinished[task.id] = entry
         self._publish(entry)
         self._start_waiting()
         return task
 
     def active(self, id: str) -> Sequence[Task]:
         """The waiting and running tasks that hold the VM or image *id*, oldest first."""
-        tasks = (entry.task for entry in self._entries.values())
-        return [task for task in tasks if task.state not in ENDED and id in task.holds]
+        return [task for task in self.unfinished() if task.state not in ENDED and id in task.holds]
+
+    def holds(self, task_id: str) -> Sequence[str]:
+        """The ids of what that task works or worked on."""
+        return self._entries[task_id].task.holds if task_id in self._entries else ()
 
     def unfinished(self) -> Sequence[Task]:
         """The tasks that wait, run, or are not rolled back yet."""
-        tasks = (entry.task for entry in self._entries.values())
-        return [task for task in tasks if task.state not in ENDED or task.undo]
+        return [entry.task for entry in self._unfinished.values()]
 
     def pending_rollback(self, id: str) -> Task | None:
         """The ended task that held the VM or image *id* and is not rolled back yet."""
-        tasks = (entry.task for entry in self._entries.values())
+        tasks = self.unfinished()
         return next((task for task in tasks if task.rollback_error and id in task.holds), None)
 
     async def open(self) -> None:
         """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
         tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
-            self._entries[task.id] = Entry(task)
+            entry = self._entries[task.id] = Entry(task)
+            if task.state not in ENDED or task.undo:
+                self._unfinished[task.id] = entry
 
     async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
         """Replace the stored tasks of *kind* by *change*, before :meth:`run`. Whether any changed.
@@ -314,7 +321,7 @@ class Tasks:
         return next(
             (
                 entry.task.kind
-                for entry in self._entries.values()
+                for entry in self._unfinished.values()
                 if (entry.task.state not in ENDED or entry.retrying_rollback)
                 and id in entry.task.holds
             ),
@@ -326,7 +333,7 @@ class Tasks:
         only needs the others to stay as they are."""
         return {
             id: entry.task.kind
-            for entry in self._entries.values()
+            for entry in self._unfinished.values()
             if entry.task.state not in ENDED
             for id in entry.task.holds[:1]
         }
@@ -338,7 +345,7 @@ class Tasks:
             return
         # In the order they came; one that has to wait keeps later ones from what it needs.
         needed = set(self._held)
-        for entry in list(self._entries.values()):
+        for entry in list(self._unfinished.values()):
             task = entry.task
             if task.state != "waiting" or entry.scope is not None or entry.cancel_requested:
                 continue
@@ -456,7 +463,7 @@ class Tasks:
         """Retry those on what the task of *entry* holds, latest first; it may owe one itself from before a
         restart of the node. Raises VmConflictError: one fails again."""
         task = entry.task
-        for other in reversed(list(self._entries.values())):
+        for other in reversed(list(self._unfinished.values())):
             related = other is entry or not set(other.task.holds).isdisjoint(task.holds)
             if other.task.rollback_error and related:
                 done = await self._rollbacks.run(other)
@@ -467,7 +474,7 @@ class Tasks:
         """Their cause, such as an unmounted pool, may end while nobody submits a task."""
         while True:
             await trio.sleep(ROLLBACK_RETRY_SECONDS)
-            for entry in reversed(list(self._entries.values())):
+            for entry in reversed(list(self._unfinished.values())):
                 task = entry.task
                 if (
                     task.state in ENDED
@@ -503,6 +510,8 @@ class Tasks:
         with trio.CancelScope(shield=True):
             await self._records.apply(*changes, self._put(task))
         entry.task = task
+        if task.state in ENDED and not task.undo:
+            self._unfinished.pop(task.id, None)
         self._publish(entry)
 
     async def _finish(
@@ -529,9 +538,9 @@ class Tasks:
 
     def _forgotten(self) -> Sequence[Change]:
         """The oldest ended tasks, past those that are kept."""
-        tasks = (entry.task for entry in self._entries.values())
-        ended = [task.id for task in tasks if task.state in ENDED and not task.undo]
-        surplus = ended[: max(0, len(ended) - self._settings.keep_tasks + 1)]
+        ended = (id for id in self._entries if id not in self._unfinished)
+        count = len(self._entries) - len(self._unfinished) - self._settings.keep_tasks + 1
+        surplus = list(islice(ended, max(0, count)))
         for id in surplus:
             del self._entries[id]
         return [Remove("task", id) for id in surplus]
@@ -550,6 +559,10 @@ class Tasks:
         entry.changed = trio.Event()
         task = entry.task
         self._events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
+
+    def has(self, reference: str) -> bool:
+        """Whether a task of this node may be meant."""
+        return bool(matching_ids(reference, self._entries))
 
     def _find(self, reference: str) -> Entry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")

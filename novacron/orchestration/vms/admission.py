@@ -16,6 +16,7 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.stored_records import load_records
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.names import Names
 from novacron.orchestration.vms.ports import check_ports
 from novacron.orchestration.vms.survival import check_survives, obstacle
 from novacron.record import Record
@@ -58,6 +59,8 @@ _NEW = frozenset({Purpose.CREATE, Purpose.CLONE})
 """The VM is made of what this node has."""
 _ARRIVING = frozenset({Purpose.IMPORT, Purpose.MIGRATE, Purpose.FAIL_OVER})
 """The VM exists, and brings its images along."""
+_NAMING = _NEW | {Purpose.IMPORT, Purpose.EDIT}
+"""The VM may get a name. A duplicate name never keeps a VM from starting or moving."""
 
 Part = Literal["node", "processor", "memory", "disks", "network"]
 """What a check is about, as a migration's dry run reports it."""
@@ -113,6 +116,7 @@ class Admission:
         self._pools = pools
         self._hypervisor = hypervisor
         self._running = running
+        self.names = Names(inventory)
         self._kept_cordon: _Cordon | None = None
         self._lent_bytes = 0
         self._starting: dict[str, Vm] = {}
@@ -208,10 +212,12 @@ class Admission:
         last_resort = case.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
         if case.joins and not last_resort:
             self.check_cordon(vm.name)
-        self._inventory.check_name(vm.name, vm.id)
+        if case.purpose in _NAMING:
+            await self.names.check(vm.name, vm.id)
         # A VM that exists goes where there is a place: a drain or a backup may have no other.
         if case.purpose in _NEW:
-            for other in self._inventory.machines.values():
+            shunned = [other for name in vm.away_from for other in self._inventory.named(name)]
+            for other in (*shunned, *self._inventory.related.values()):
                 if other.id != vm.id and (other.name in vm.away_from or vm.name in other.away_from):
                     raise VmConflictError(
                         f"cannot put {vm.name} on this node",

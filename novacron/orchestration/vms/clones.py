@@ -97,8 +97,9 @@ class Clones:
             source = as_it_was(source, snapshot)
         clone = copy_of(source, arguments.machine.name, arguments.machine.id)
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
-        await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
-        self._inventory.cache(clone)
+        async with self._admission.names.reserving(clone.name, clone.id):
+            await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
+            self._inventory.cache(clone)
         if guest is not None:
             captured = await capture(task, self._pools, self._layers, source, guest)
         else:

@@ -66,6 +66,8 @@ class Imports:
         """
         subject = name or "a VM"
         self._admission.check_new(subject)
+        if name:
+            await self._admission.names.check(name)
         target = self._pools.get(pool)
         received = await receive(self._pools, target, chunks, name or "the archive", size=size)
         arguments = Import(id=new_id(), name=name, received=archive.store_upload(received))
@@ -95,7 +97,7 @@ class Imports:
                 new_images.append(image)
         for id in duplicates:
             await images.remove(pool, id)
-        async with AsyncExitStack() as claims:
+        async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
                 for image in new_images
@@ -107,7 +109,7 @@ class Imports:
             )
             for image in named:
                 self._inventory.image_kept(image)
-        self._inventory.cache(vm)
+            self._inventory.cache(vm)
 
     async def _adapt(self, name: str, vm: Vm) -> Vm:
         """*vm* with its name here, and with the identity of its original only if it takes its place."""

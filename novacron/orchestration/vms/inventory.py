@@ -11,7 +11,7 @@ import trio
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
-from novacron.orchestration.references import find
+from novacron.orchestration.references import find, matching_ids
 from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.vms.relations import with_current_names, without_dependency
 from novacron.vm.errors import VmConflictError, VmInvalidError
@@ -43,6 +43,12 @@ class Inventory:
         self._records = records
         self._on_change = on_change
         self._machines: dict[str, Vm] = {}
+        self._by_name: dict[str, list[Vm]] = {}
+        """By the name in lower case. A migration or a fail-over may bring a duplicate."""
+        self.related: dict[str, Vm] = {}
+        """The VMs that refer to others, by id."""
+        self.observers: list[Callable[[Vm | None, Vm | None], None]] = []
+        """Called with a VM before and after each change; None: it is not here."""
         self._images: dict[str, Image] = {}
         self.unreadable: list[UnreadableRecord] = []
         """Stored VMs and images that cannot be read. Their files and names are not free."""
@@ -54,13 +60,15 @@ class Inventory:
     async def open(self) -> None:
         vms, unreadable_vms = await load_records(self._records, "machine", Vm, "VM")
         images, unreadable_images = await load_records(self._records, "image", Image, "image")
-        self._machines.update((vm.id, vm) for vm in vms)
+        for vm in vms:
+            self._replace(vm.id, vm)
         self._images.update((image.id, image) for image in images)
         self.unreadable = [*unreadable_vms, *unreadable_images]
         if any(vm.spec_version > SPEC_VERSION for vm in vms):
             await self._load_newer()
         # Earlier releases stored only names. The ids are saved with each VM's next change.
-        self._machines.update({vm.id: vm for vm in self._outdated(self._names())})
+        for vm in self._outdated(self._names()):
+            self._replace(vm.id, vm)
 
     async def _load_newer(self) -> None:
         unreadable = {record.body for record in self.unreadable}
@@ -82,17 +90,28 @@ class Inventory:
 
     def machine(self, reference: str) -> Vm:
         """Raises VmNotFoundError, VmInvalidError."""
+        if len(found := self.matching(reference)) == 1:
+            return found[0]
         return find(
             reference, self._machines, lambda one: one.name, "virtual machine", "novacron vm list"
         )
+
+    def named(self, name: str) -> list[Vm]:
+        return self._by_name.get(name.lower(), [])
+
+    def matching(self, reference: str) -> list[Vm]:
+        """The VMs with this id, else with this name, else whose ids begin so."""
+        if reference not in self._machines and (named := self.named(reference)):
+            return named
+        return [self._machines[id] for id in matching_ids(reference, self._machines)]
 
     def check_name(self, name: str, but: str = "") -> None:
         """Raises VmConflictError: another machine than *but* has it."""
         for record in self.unreadable:
             if record.subject == "VM" and record.name.lower() == name.lower():
                 raise VmConflictError(f"the name {name} is taken", why=record.notice)
-        for machine in self._machines.values():
-            if machine.name.lower() == name.lower() and machine.id != but:
+        for machine in self.named(name):
+            if machine.id != but:
                 raise VmConflictError(
                     f"there is a virtual machine {machine.name} already",
                     remedy=f"choose another name; `novacron vm show {machine.name}` shows that one",
@@ -104,16 +123,35 @@ class Inventory:
         Raises VmUnavailableError: it would drop what a later release has stored.
         """
         stored, known = self._newer.get(vm.id), self._machines.get(vm.id)
+        # The file's names are unique, so a duplicate is stored without one.
+        name = None if any(other.id != vm.id for other in self.named(vm.name)) else vm.name
         status = vm.model_dump(include=_STATUS_OF_ANY_VERSION)
         if stored is not None and known is not None and known.model_copy(update=status) == vm:
-            return Put("machine", vm.id, vm.name, json.dumps(stored | status))
+            return Put("machine", vm.id, name, json.dumps(stored | status))
         if vm.spec_version > SPEC_VERSION:
             check_receiver(vm, SPEC_VERSION, f"cannot change {vm.name}", "this node")
-        return Put("machine", vm.id, vm.name, vm.model_dump_json())
+        return Put("machine", vm.id, name, vm.model_dump_json())
 
     def cache(self, machine: Vm) -> None:
-        self._machines[machine.id] = machine
+        self._replace(machine.id, machine)
         self._on_change("vm", machine.id, machine.name)
+
+    def _replace(self, id: str, vm: Vm | None) -> None:
+        before = self._machines.get(id)
+        if before is not None:
+            key = before.name.lower()
+            if others := [other for other in self._by_name.pop(key) if other.id != id]:
+                self._by_name[key] = others
+            self.related.pop(id, None)
+        if vm is None:
+            self._machines.pop(id, None)
+        else:
+            self._machines[id] = vm
+            self._by_name[vm.name.lower()] = [*self.named(vm.name), vm]
+            if _has_references(vm):
+                self.related[id] = vm
+        for observer in self.observers:
+            observer(before, vm)
 
     async def save(self, vm: Vm) -> Vm:
         """Replace the whole record. For a VM that exists, :meth:`update` loses no concurrent change.
@@ -147,6 +185,8 @@ class Inventory:
     async def _write(self, vm: Vm, store: Store) -> Vm:
         before = self._machines.get(vm.id)
         referrers: list[Vm] = []
+        if before is None or before.name.lower() != vm.name.lower():
+            self.check_name(vm.name, vm.id)
         if before is not None and before.name != vm.name:
             names = self._names() | {vm.id: vm.name}
             vm = with_current_names(vm, names)
@@ -174,19 +214,22 @@ class Inventory:
             self.dropped(id)
 
     def dropped(self, id: str) -> None:
-        machine = self._machines.pop(id, None)
+        machine = self._machines.get(id)
         if machine is not None:
+            self._replace(id, None)
             self._on_change("vm", id, machine.name)
 
     # --- References between VMs ------------------------------------------------------------------
 
     def with_current_names(self, vm: Vm) -> Vm:
         """*vm* with its references bound to the VMs that are known now."""
-        return with_current_names(vm, self._names())
+        return with_current_names(vm, self._names() if _has_references(vm) else {})
 
     async def follow_names(self, remote_names: Mapping[str, str]) -> None:
         """Bring all references up to date. *remote_names*: of the other nodes' VMs, by id."""
         self._remote_names = remote_names
+        if not self.related:
+            return
         async with self._writing:
             await self._write_all(self._outdated(self._names()), self._records.apply)
 
@@ -205,7 +248,7 @@ class Inventory:
         return self._changed_by(lambda vm: with_current_names(vm, names))
 
     def _changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
-        related = [vm for vm in self._machines.values() if vm.after or vm.near or vm.away_from]
+        related = self.related.values()
         return [new for vm in related if vm.id not in self._newer and (new := change(vm)) is not vm]
 
     # --- Images ----------------------------------------------------------------------------------
@@ -249,6 +292,10 @@ class Inventory:
         image = self._images.pop(id, None)
         if image is not None:
             self._on_change("image", id, image.name)
+
+
+def _has_references(vm: Vm) -> bool:
+    return bool(vm.after or vm.near or vm.away_from)
 
 
 def images_of(machine: Vm) -> set[str | None]:

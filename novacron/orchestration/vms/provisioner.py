@@ -91,10 +91,10 @@ class Provisioner:
         vm = arguments.machine
         await self._admission.admit(vm, Purpose.CREATE, runs=arguments.start)
         # On record from here on: its name is taken, and a list shows it.
-        with trio.CancelScope(shield=True):
-            self._inventory.check_name(vm.name)
-            await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
-            self._inventory.cache(vm)
+        async with self._admission.names.reserving(vm.name, vm.id):
+            with trio.CancelScope(shield=True):
+                await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
+                self._inventory.cache(vm)
         context.progress("creating its disks")
         await self.make_files(vm)
         if arguments.start:

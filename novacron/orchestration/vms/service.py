@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from novacron.component import JsonObject
@@ -35,7 +35,6 @@ from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.views import details, summary
 from novacron.vm.errors import (
     VmConflictError,
-    VmNotFoundError,
 )
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
 from novacron.vm.live import hot_plug
@@ -103,23 +102,21 @@ class Machines:
 
     def list(self) -> Sequence[JsonObject]:
         """All, by name. Queries no QEMU, so a hung VM does not block the list."""
+        return self.listed(self._inventory.machines.values())
+
+    def listed(self, vms: Iterable[Vm]) -> Sequence[JsonObject]:
+        """Those as :meth:`list` shows them."""
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [
             summary(machine, self._power, busy.get(machine.id, ""), accelerator)
             | self._in_cluster(machine)
-            for machine in sorted(
-                self._inventory.machines.values(), key=lambda machine: machine.name.lower()
-            )
+            for machine in sorted(vms, key=lambda machine: machine.name.lower())
         ]
 
     def has(self, reference: str) -> bool:
-        """Whether it is here. Raises VmInvalidError: several ids begin so."""
-        try:
-            self._inventory.machine(reference)
-        except VmNotFoundError:
-            return False
-        return True
+        """Whether a VM of this node may be meant."""
+        return bool(self._inventory.matching(reference))
 
     async def view(self, reference: str) -> JsonObject:
         """One machine, with its disks, networks and snapshots."""
@@ -169,6 +166,10 @@ class Machines:
         await self._admission.admit(machine, Purpose.CREATE, runs=wanted.start)
         return await self._provisioner.create(machine, start=wanted.start, caller=caller)
 
+    async def check_name(self, name: str) -> None:
+        """Raises VmConflictError: a VM of any node has it."""
+        await self._admission.names.check(name)
+
     def check_new(self, name: str) -> None:
         """Raises VmConflictError: no new machine may come here, or none of that name."""
         self._admission.check_new(name)
@@ -201,7 +202,8 @@ class Machines:
                 await guest.reached(START_DEADLINE)
                 await hot_plug.eject(self._hypervisor, guest, before)
             with contextlib.suppress(_ChangedMeanwhileError):
-                await self._inventory.modify(id, partial(self._replace, before, after))
+                async with self._admission.names.reserving(after.name, id):
+                    await self._inventory.modify(id, partial(self._replace, before, after))
                 break
         saved = self._inventory.machine(id)
         # A start that began during the write has read the old spec.

@@ -98,11 +98,6 @@ async def test_what_cannot_go_is_refused_at_once_and_says_why(hosts):
         with pytest.raises(VmConflictError, match="new disks"):
             await a.migration.migrate(wanted, "test")
         await b.admission.uncordon()
-        await create(b, "Web", start=False)
-        with pytest.raises(VmConflictError, match="there is a virtual machine Web already"):
-            await a.migration.migrate(wanted, "test")
-        other = b.inventory.machine("Web")
-        await b.inventory.drop(other.id)
         b.hypervisor.accelerator = b.hypervisor.accelerator._replace(name="kvm")
         with pytest.raises(VmUnavailableError, match="--offline"):
             await a.migration.migrate(wanted, "test")
@@ -331,10 +326,10 @@ async def test_a_drained_node_gets_its_machines_back(hosts):
 async def test_what_cannot_leave_a_drained_node_is_named(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
-        await create(b, "web", start=False)
+        limit, b.admission.cpu_limit = b.admission.cpu_limit, 0
         error = await failure(a, await a.drains.drain(DrainNode(), "test"))
         assert "1 of 1" in error["what"]
-        assert "b: there is a virtual machine web already" in error["why"]
-        await a.machines.edit(EditVm(vm="web", name="shop"))
+        assert "b: web is too large for this host" in error["why"]
+        b.admission.cpu_limit = limit
         await ended(a, await a.drains.drain(DrainNode(to="b"), "test"))
         assert nothing_is_left(a)

@@ -108,6 +108,20 @@ class ClusterNodes(Answer):
     nodes: list[ClusterNode]
 
 
+class FormerHolder(Answer):
+    """A VM that had a name."""
+
+    id: str
+    node: str = Field(description="Name of its node, which does not answer.")
+
+
+class ReleasedName(Answer):
+    """A name that is free for another VM."""
+
+    name: str
+    vms: list[FormerHolder]
+
+
 class RemovedNode(Answer):
     """A node that was removed from the cluster."""
 

@@ -82,17 +82,17 @@ class Revival:
             vm = await self._save_last_state_files(vm)
             await state_files.restore(self._pools, vm, own.state_files)
         await self._restores.clean_up_later(vm, files=own.saved_files())
-        self._inventory.check_name(vm.name)
-        with trio.CancelScope(shield=True):
-            await context.commit(
-                self._inventory.to_record(vm),
-                Remove(FOLDER_RECORD, folder.id),
-                result={"id": vm.id, "name": vm.name, "trash": []},
-            )
-            self._inventory.cache(vm)
-            self._store.forget(folder.id)
-            for pool in pools:
-                await trash.remove(pool, folder.directories[pool.name])
+        async with self._admission.names.reserving(vm.name, vm.id):
+            with trio.CancelScope(shield=True):
+                await context.commit(
+                    self._inventory.to_record(vm),
+                    Remove(FOLDER_RECORD, folder.id),
+                    result={"id": vm.id, "name": vm.name, "trash": []},
+                )
+                self._inventory.cache(vm)
+                self._store.forget(folder.id)
+                for pool in pools:
+                    await trash.remove(pool, folder.directories[pool.name])
 
     async def _save_last_state_files(self, vm: Vm) -> Vm:
         """The entry for a VM's last state has no copies of its state files: it owns the originals."""

@@ -1,0 +1,316 @@
+"""A VM's name means one VM in the cluster: the collection ``vm-names``.
+
+A name is reserved by a commit. Each node keeps its own entries equal to its inventory, in the background, so an
+entry may be outdated: before one refuses anything, the nodes are asked. It counts by itself only for a node that
+does not answer. Without a quorum, asking is all there is.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, Literal
+
+import trio
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.peers import Node
+from novacron.orchestration.references import ambiguous_name
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.names import Names
+from novacron.record import Record
+from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron.cluster.state.service import Service
+
+log = logging.getLogger("novacron.orchestration")
+
+RESERVE_SECONDS: Final = 3.0
+"""For a commit, and again for a node that wants the same name at the same time. An election takes 1 to 3."""
+RETRY_SECONDS: Final = 0.05
+COMMIT_ATTEMPTS: Final = 4
+
+
+class Holder(SharedRecord):
+    node: str
+    """Id of the node that has the VM, or is creating it."""
+    node_name: str = ""
+
+
+class VmName(SharedRecord):
+    vms: dict[str, Holder]
+    """By id. Several are duplicates, from an earlier release or a time without a quorum."""
+
+
+VM_NAMES: Final = Collection("vm-names", VmName)
+"""By the name in lower case."""
+
+
+class _Claim(Record):
+    """A VM of another node that has a name."""
+
+    vm_id: str
+    node: Node
+    state: Literal["exists", "reserving", "silent"]
+    """silent: its node does not answer."""
+
+
+class NameRegistry:
+    """Implements :class:`novacron.orchestration.vms.names.ClusterNames`."""
+
+    def __init__(self, inventory: Inventory, names: Names, neighbours: Neighbours) -> None:
+        self._inventory = inventory
+        self._names = names
+        self._neighbours = neighbours
+        self._own = Holder(node=neighbours.own.id, node_name=neighbours.own.name)
+        self._service: Service | None = None
+        self._arrived: dict[str, set[str]] = {}
+        """By key, the VMs whose entries this node takes from other nodes. It does so once: two nodes have one
+        VM on record while the old one has not heard of a fail-over, and would take turns for ever."""
+        self._released: set[tuple[str, str]] = set()
+        """Node and VM of the names that were released here, although that node's last report shows them."""
+
+    # --- Giving a name -------------------------------------------------------------------------------
+
+    async def check(self, name: str, vm_id: str) -> None:
+        for claim in await self._suspected_claims(name):
+            if claim.state != "reserving":
+                raise _taken(name, claim)
+
+    async def reserve(self, name: str, vm_id: str) -> None:
+        if self._has_quorum():
+            try:
+                if await self._commit(name, vm_id):
+                    return
+            except VmConflictError:
+                raise
+            except NovaCronError as exc:
+                log.warning("the name is checked without a quorum: %s", exc, extra={"vm": name})
+        await self._agree(name, vm_id)
+
+    async def _commit(self, name: str, vm_id: str) -> bool:
+        """False: the record keeps changing."""
+        assert self._service is not None
+        collections, key = self._service.collections, name.lower()
+        own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
+        record, revision = None, None
+        for _ in range(COMMIT_ATTEMPTS):
+            if record is not None or self._is_reported(name):
+                for claim in await self._claims(name, record):
+                    # One that has not won a commit either has to win this race.
+                    if claim.state != "reserving" or (record and claim.vm_id in record.vms):
+                        raise _taken(name, claim)
+            expected = [VM_NAMES.expect(key, revision)]
+            if await collections.commit(expected, [own], within=RESERVE_SECONDS):
+                return True
+            record, revision = await collections.read(VM_NAMES, key, within=RESERVE_SECONDS)
+        return False
+
+    async def _agree(self, name: str, vm_id: str) -> None:
+        """Without a commit. Of two nodes that want a name at once at least one hears of the other: the
+        higher id gives way, and the lower one waits to see whether it did."""
+        deadline = trio.current_time() + RESERVE_SECONDS
+        while claims := await self._claims(name, self._known(name)):
+            for claim in claims:
+                late = trio.current_time() >= deadline
+                if claim.state != "reserving" or claim.vm_id < vm_id or late:
+                    raise _taken(name, claim)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def release(self, name: str) -> JsonObject:
+        """Free a name that a VM of an unreachable node has. The VM stays, and is a duplicate if it returns.
+
+        Raises:
+          VmNotFoundError: no VM has the name.
+          VmConflictError: only VMs of nodes that answer have it.
+        """
+        claims = await self._claims(name, self._known(name))
+        silent = {claim.vm_id: claim.node for claim in claims if claim.state == "silent"}
+        if not silent and (claims or self._inventory.named(name)):
+            node = claims[0].node if claims else self._neighbours.own
+            raise VmConflictError(
+                f"cannot release the name {name}",
+                why=f"a VM on {node.name} has it, and that node answers",
+                remedy=f"rename or delete the VM: novacron vm rename {name} NEW",
+            )
+        if not silent:
+            raise VmNotFoundError(f"cannot release the name {name}", why="no VM has it")
+
+        def without_silent(old: VmName | None) -> VmName | None:
+            kept = {} if old is None else old.vms
+            return _with(
+                old,
+                {
+                    id: one
+                    for id, one in kept.items()
+                    if id not in silent or one.node != silent[id].id
+                },
+            )
+
+        self._released |= {(node.id, id) for id, node in silent.items()}
+        if self._service is not None:
+            collections, key = self._service.collections, name.lower()
+            try:
+                await collections.update(VM_NAMES, key, without_silent, within=RESERVE_SECONDS)
+            except NovaCronError:
+                collections.publish(VM_NAMES, key, without_silent)
+        return {"name": name, "vms": [{"id": id, "node": one.name} for id, one in silent.items()]}
+
+    # --- Who has a name ------------------------------------------------------------------------------
+
+    async def check_unambiguous(self, name: str) -> None:
+        """Raises VmInvalidError: VMs of other nodes have the *name* of one here."""
+        here = [(vm.id, vm.name, self._own.node_name) for vm in self._inventory.named(name)]
+        if here:
+            claims = await self._suspected_claims(name)
+            others = [
+                (one.vm_id, name, one.node.name) for one in claims if one.state != "reserving"
+            ]
+            if others:
+                raise ambiguous_name(name, here + others)
+
+    def still_has_name(self, silent: Neighbour, vm_id: str, name: str) -> bool:
+        """Whether the last report of a node that does not answer still holds: since then the VM may have
+        failed over and been deleted, or its name released."""
+        if (silent.node.id, vm_id) in self._released:
+            return False
+        if self._has_quorum() and silent.host is not None and silent.host.reserves_names:
+            record = self._known(name)
+            return record is not None and vm_id in record.vms
+        return True
+
+    async def _suspected_claims(self, name: str) -> list[_Claim]:
+        """Asks nobody unless the copy or a report shows another node's VM of that name."""
+        record = self._known(name)
+        recorded = record is not None and any(
+            id not in self._inventory.machines for id in record.vms
+        )
+        return await self._claims(name, record) if recorded or self._is_reported(name) else []
+
+    async def _claims(self, name: str, record: VmName | None) -> list[_Claim]:
+        """Asks all nodes, since the VM of an entry may have moved on."""
+        search = await self._neighbours.search(name)
+        self._released = {pair for pair in self._released if pair[0] not in search.answered}
+        claims: dict[str, _Claim] = {}
+        for id, holder in record.vms.items() if record else ():
+            silent = holder.node != self._own.node and holder.node not in search.answered
+            if silent and (holder.node, id) not in self._released:
+                node = Node(holder.node, holder.node_name or holder.node[:8])
+                claims[id] = _Claim(id, node, "silent")
+        for id, node in search.reserving.items():
+            claims[id] = _Claim(id, node, "reserving")
+        for id, (one, found_name) in search.found.items():
+            if found_name.lower() != name.lower():
+                continue
+            if one.state == "answers":
+                claims[id] = _Claim(id, one.node, "exists")
+            elif self.still_has_name(one, id, name):
+                claims.setdefault(id, _Claim(id, one.node, "silent"))
+        return [claim for id, claim in claims.items() if id not in self._inventory.machines]
+
+    def _is_reported(self, name: str) -> bool:
+        """Nodes of earlier releases, and those without a quorum, have no entries."""
+        return any(
+            vm["id"] not in self._inventory.machines
+            and (one.state == "answers" or self.still_has_name(one, vm["id"], name))
+            for one in self._neighbours.known()
+            for vm in one.machines.named(name)
+        )
+
+    def _known(self, name: str) -> VmName | None:
+        if self._service is None:
+            return None
+        return self._service.collections.view(VM_NAMES).get(name.lower())
+
+    def _has_quorum(self) -> bool:
+        service = self._service
+        return (
+            service is not None
+            and service.in_cluster.is_set()
+            and service.collections.synchronized.is_set()
+            and not service.mode.why_gossip
+        )
+
+    # --- This node's entries -------------------------------------------------------------------------
+
+    async def run(self, service: Service) -> None:
+        """Call once the inventory is read."""
+        collections = service.collections
+        self._service = service
+        collections.subscribe(VM_NAMES, self.reconcile)
+        collections.subscribe_reload(self._reconcile_all)
+        self._inventory.observers.append(self._vm_changed)
+        try:
+            if collections.synchronized.is_set():
+                self._reconcile_all()
+            await trio.sleep_forever()
+        finally:
+            self._inventory.observers.remove(self._vm_changed)
+            collections.unsubscribe(self.reconcile)
+            collections.unsubscribe(self._reconcile_all)
+            self._service = None
+
+    def reconcile(self, name: str) -> None:
+        if self._service is None:
+            return
+        key, known = name.lower(), self._known(name)
+        if self._reconciled(key, known) == known:
+            self._arrived.pop(key, None)
+        else:
+            self._service.collections.publish(VM_NAMES, key, partial(self._reconciled, key))
+
+    def _reconciled(self, key: str, old: VmName | None) -> VmName | None:
+        """*old* with this node's entries as they should be."""
+        reserved, arrived = self._names.reserved_for(key), self._arrived.get(key, ())
+        vms = {
+            id: holder
+            for id, holder in (old.vms.items() if old else ())
+            if id == reserved or (holder.node != self._own.node and id not in arrived)
+        }
+        for vm in filter(_is_here, self._inventory.named(key)):
+            vms.setdefault(vm.id, self._own)
+        return _with(old, vms)
+
+    def _reconcile_all(self) -> None:
+        assert self._service is not None
+        for vm in self._inventory.machines.values():
+            self._vm_changed(None, vm)
+        for key in list(self._service.collections.view(VM_NAMES)):
+            self.reconcile(key)
+
+    def _vm_changed(self, before: Vm | None, after: Vm | None) -> None:
+        old, new = (vm.name.lower() if vm and _is_here(vm) else None for vm in (before, after))
+        if old == new:
+            return
+        if old is not None:
+            self.reconcile(old)
+        if new is not None and after is not None:
+            self._arrived.setdefault(new, set()).add(after.id)
+            self.reconcile(new)
+
+
+def _is_here(vm: Vm) -> bool:
+    """Until a migration ends, the name stays with its source."""
+    return vm.move is None or vm.move.state != "arriving"
+
+
+def _with(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
+    if not vms:
+        return None
+    return VmName(vms=vms) if old is None else old.model_copy(update={"vms": vms})
+
+
+def _taken(name: str, claim: _Claim) -> VmConflictError:
+    what, node = f"there is a virtual machine {name} already", claim.node.name
+    if claim.state != "silent":
+        return VmConflictError(what, why=f"{node} has it", remedy="choose another name")
+    return VmConflictError(
+        what,
+        why=f"{node} has it, and does not answer",
+        remedy=f"choose another name, or free this one: novacron vm release-name {name}",
+    )

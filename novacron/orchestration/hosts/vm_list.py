@@ -1,0 +1,82 @@
+"""A node's VMs as its API lists them, indexed so that a create reads only those that concern it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from novacron.component import JsonObject
+
+RUNNING_STATES: Final = ("running", "paused")
+"""States of VMs that take vCPUs and memory."""
+
+
+class VmList:
+    """Immutable: reports and answers of different versions share their entries."""
+
+    __slots__ = ("_by_id", "_index")
+
+    def __init__(self, vms: Iterable[JsonObject] = ()) -> None:
+        self._by_id: dict[str, JsonObject] = {}
+        self._index: dict[tuple[str, str], frozenset[str]] = {}
+        self._apply(vms, ())
+
+    def __iter__(self) -> Iterator[JsonObject]:
+        return iter(self._by_id.values())
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def get(self, id: str) -> JsonObject | None:
+        return self._by_id.get(id)
+
+    def named(self, name: str) -> list[JsonObject]:
+        return self._indexed("name", name.lower())
+
+    def running(self) -> list[JsonObject]:
+        return self._indexed("running")
+
+    def concerning(self, name: str, related: Iterable[str]) -> list[JsonObject]:
+        """Those that count in placing a VM *name* which is to be near to or away from the VMs *related*."""
+        found = [*self._indexed("away_from", name.lower()), *self._indexed("network")]
+        found += [vm for other in related for vm in self.named(other)]
+        return list({vm["id"]: vm for vm in found}.values())
+
+    def updated(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> VmList:
+        new = VmList()
+        new._by_id, new._index = self._by_id.copy(), self._index.copy()
+        new._apply(changed, removed)
+        return new
+
+    def _indexed(self, field: str, value: str = "") -> list[JsonObject]:
+        return [self._by_id[id] for id in sorted(self._index.get((field, value), ()))]
+
+    def _apply(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> None:
+        new = {vm["id"]: vm for vm in changed}
+        touched: dict[tuple[str, str], set[str]] = {}
+
+        def ids_under(key: tuple[str, str]) -> set[str]:
+            if key not in touched:
+                touched[key] = set(self._index.pop(key, ()))
+            return touched[key]
+
+        for id in (*removed, *new):
+            if (old := self._by_id.pop(id, None)) is not None:
+                for key in _index_keys(old):
+                    ids_under(key).discard(id)
+        for id, vm in new.items():
+            self._by_id[id] = vm
+            for key in _index_keys(vm):
+                ids_under(key).add(id)
+        self._index.update((key, frozenset(ids)) for key, ids in touched.items() if ids)
+
+
+def _index_keys(vm: JsonObject) -> Iterator[tuple[str, str]]:
+    yield "name", vm["name"].lower()
+    if isinstance(away_from := vm.get("away_from"), list | tuple):
+        for name in away_from:
+            yield "away_from", str(name).lower()
+    if vm["state"] in RUNNING_STATES:
+        yield "running", ""
+        if vm.get("network_bps"):
+            yield "network", ""
