@@ -116,8 +116,9 @@ async def test_of_two_nodes_that_want_one_name_at_once_exactly_one_gets_it(clust
 async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at_once(cluster):
     async with cluster.node("a") as a, cluster.node("b") as b:
         await create(a, "web", start=False)
-        await create(b, "old", start=False)
-        await ended(b, await b.machines.delete(DeleteVm(vm="old"), "test"))
+        old = await create(b, "old", start=False)
+        await b.trash_store.keep_vm(old, "rollback")
+        await b.inventory.drop(old.id)
         await create(b, "db", start=False)
         await recorded(b, web="a", db="b")
         [entry] = b.trash_store.entries()
@@ -148,7 +149,7 @@ async def test_a_create_that_fails_is_cancelled_or_killed_releases_its_name(clus
         async with cluster.node("a") as a:
             a.provisioner.make_files = fail
             await failure(a, await a.machines.create(stopped("failed"), "test"))
-            a.provisioner.make_files = lambda vm: trio.sleep_forever()
+            a.provisioner.make_files = lambda vm: trio.Event().wait()
             task = await a.machines.create(stopped("cancelled"), "test")
             await a.machines.create(stopped("killed"), "test")
             await recorded(b, cancelled="a", killed="a")

@@ -155,9 +155,10 @@ class Scheduler:
         wanted = self._named(wanted, neighbours)
         images = await self._fetcher.needed(wanted)
         own_vms, related = self._own.vms(), (*wanted.near, *wanted.away_from)
-        hosts = [host_of(own, own_vms.concerning(wanted.name, related))]
-        for one in neighbours:
-            hosts.append(host_of_neighbour(one, vms=one.machines.concerning(wanted.name, related)))
+        hosts = [host_of(own, own_vms.concerning(wanted.name, related))] + [
+            host_of_neighbour(one, vms=one.machines.concerning(wanted.name, related))
+            for one in neighbours
+        ]
         changes: JsonObject = {field: image.sha256 for field, image in images.items()}
         wanted = wanted.model_copy(update=changes | {"cpu_model": model})
         need = Need(
