@@ -338,7 +338,8 @@ class Neighbours:
             # By its whole id there is nothing to compare, and it may be asked for often.
             if one.state == "answers" and one.machines.get(reference) is not None:
                 return one
-        found, _, answered = await self.search(reference)
+        search = await self.search(reference)
+        found = search.found
         wanted = reference.lower()
         found = {id: pair for id, pair in found.items() if pair[1].lower() == wanted} or found
         found = {
@@ -347,7 +348,7 @@ class Neighbours:
             if one.state == "answers" or still_has_name(one, id, name)
         } or found
         if not found:
-            mute = [one.node.name for one in self.known() if one.node.id not in answered]
+            mute = [one.node.name for one in self.known() if one.node.id not in search.answered]
             self._check_unknown(reference, mute)
             return None
         if len(found) > 1:

@@ -176,7 +176,7 @@ class Rebalancer:
         neighbours = await self._neighbours.look()
         own = await self._own.status()
         lists = {own.id: self._machines.list()}
-        lists |= {one.node.id: one.machines for one in neighbours if one.state == "answers"}
+        lists |= {one.node.id: list(one.machines) for one in neighbours if one.state == "answers"}
         hosts = [host_of(own, lists[own.id]), *map(host_of_neighbour, neighbours)]
         found = await fleet(hosts, 0.0 if wanted.even else self._fill_to)
         machines, ids = [], {}

@@ -95,7 +95,6 @@ async def test_every_way_in_passes_the_same_checks(host):
     async with host.running(shared_pools=("shared",), pools={"shared": str(pool(host))}) as parts:
         await parts.inventory.save(record("taken"))
         refused = [
-            (record("TAKEN"), VmConflictError),
             (record("new", memory_bytes=2**47), VmCapacityError),
             (record("new", spec_version=SPEC_VERSION + 1), VmUnavailableError),
             (bridged, VmInvalidError),
@@ -106,6 +105,10 @@ async def test_every_way_in_passes_the_same_checks(host):
                 with pytest.raises(error):
                     shared = vm.model_copy(update={"pool": "shared"})
                     await parts.admission.admit(shared, purpose, runs=True)
+            # A VM that has its name already keeps it, also beside a duplicate.
+            gives_name = purpose in (Purpose.CREATE, Purpose.CLONE, Purpose.IMPORT)
+            refusals = await parts.admission.review(record("TAKEN", pool="shared"), purpose)
+            assert [type(one) for one in refusals.values()] == [VmConflictError] * gives_name
         found = await parts.admission.review(
             bridged.model_copy(update={"memory_bytes": 2**47}), Purpose.MIGRATE
         )
