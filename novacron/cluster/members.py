@@ -35,6 +35,17 @@ class MemberRecord(SharedRecord):
 MEMBERS: Final = Collection("members", MemberRecord)
 
 
+class ConfirmedRemoval(SharedRecord):
+    """An operator removed the node on a voter. Any node can claim a removal in :data:`MEMBERS`; if that
+    freed a vote at once, a spare node could take the place of a voter that merely restarts."""
+
+    since: int
+    """The start of the node that was removed; a later one is not meant."""
+
+
+CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, voters_only=True)
+
+
 def merged(member: Member, removed: bool, stored: MemberRecord | None) -> MemberRecord:
     """The later start wins. For the same start, empty fields are filled in and a removal wins."""
     # A node that listens on every address knows only its port; a voter fills in the host that it sees.
@@ -73,6 +84,18 @@ class MemberSync:
             if self._collections.synchronized.is_set():
                 self._publish()
             await self._network.members.wait_changed(version)
+
+    def confirm_removal(self, node_id: str) -> None:
+        """An operator has removed that node here. This has no effect on a node that is no voter."""
+        member = self._network.members.removed.get(node_id)
+        if member is not None and self._collections.is_voter():
+            record = ConfirmedRemoval(since=member.since)
+            self._collections.publish(CONFIRMED_REMOVALS, node_id, lambda _: record)
+
+    def is_removal_confirmed(self, node_id: str) -> bool:
+        member = self._network.members.removed.get(node_id)
+        record = self._collections.view(CONFIRMED_REMOVALS).get(node_id)
+        return member is not None and record is not None and record.since >= member.since
 
     def _feed_network(self, node_id: str) -> None:
         members = self._network.members

@@ -42,6 +42,10 @@ async def test_the_copy_on_disk_leads_to_the_peers_and_a_removed_node_rejoins(
         await until(lambda: first.trust.network.session(second.id) is None)
         assert await first.trust.network.remove_member(second.id)
         await until(lambda: (found := record(first, second)) and found.removed)
+        members = first.service.members
+        assert not members.is_removal_confirmed(second.id), "any node can claim a removal"
+        members.confirm_removal(second.id)
+        await until(lambda: members.is_removal_confirmed(second.id))
         async with trio.open_nursery() as nursery:
             # Without a seed, and without the network's own file.
             await second.start(nursery)
@@ -49,3 +53,6 @@ async def test_the_copy_on_disk_leads_to_the_peers_and_a_removed_node_rejoins(
             assert first.trust.network.members.address(second.id) == second.trust.address
             assert not first.trust.network.members.removed
             await second.stop()
+        await until(lambda: first.trust.network.session(second.id) is None)
+        assert await first.trust.network.remove_member(second.id)
+        assert not members.is_removal_confirmed(second.id), "that was for its earlier start"

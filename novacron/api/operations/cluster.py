@@ -113,7 +113,8 @@ class Cluster(Group):
     async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
         """Remove a node that is gone for good, on all nodes. One that answers any of them is refused; finding
         that out may take some seconds. Its fail-over VMs restart on other nodes, and a spare node takes its
-        vote. If it starts again with a valid certificate, it rejoins."""
+        vote: at once if a voter is asked, else after ten minutes. If it starts again with a valid
+        certificate, it rejoins."""
         # Here: no boot needs it.
         from novacron.orchestration.hosts.removal import remove_node
 
@@ -125,6 +126,8 @@ class Cluster(Group):
         left = await remove_node(
             node, network, orchestration.neighbours, orchestration.failover.give_up
         )
+        if self._services.state is not None:
+            (await self._services.state.service()).members.confirm_removal(node.id)
         vms = sorted(vm["name"] for vm in left if vm["id"] not in own_vms)
         return {"node_id": node.id, "name": node.name, "vms": vms}
 

@@ -117,7 +117,8 @@ def register(subparsers: Subparsers) -> None:
         remove_node,
         "remove a node that is gone for good",
         "Remove a node from the cluster, on all nodes. Its fail-over VMs restart elsewhere, and a spare node\n"
-        "takes its vote. A node that still answers is refused: drain and stop it first.",
+        "takes its vote: at once if you ask a voter, else after ten minutes. A node that still answers is\n"
+        "refused: drain and stop it first.",
         [("novacron node remove node-c", "after its host has burnt")],
     )
     remove.add_argument("node", metavar="NODE", help="its name or id")

@@ -111,7 +111,15 @@ class Service:
             self.about,
         )
         self.serving = StateServer(self._own_engine, self.is_voter)
-        self.growth = Growth(node_id, network, self.keepers, self, decided, settings.voters)
+        self.growth = Growth(
+            node_id,
+            network,
+            self.keepers,
+            self,
+            decided,
+            settings.voters,
+            self.members.is_removal_confirmed,
+        )
         self.handlers: Mapping[str, RequestHandler] = {
             ABOUT: self.keepers.hear,
             READ: self.serving.read,

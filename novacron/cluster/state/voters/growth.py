@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import json
 import logging
+from collections.abc import Callable
 from typing import Final, Protocol
 
 import trio
 
+from novacron.address import host_of
 from novacron.cluster.state.errors import VoterRefusedError
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.etcd.member import Seat as EtcdSeat
@@ -26,7 +28,7 @@ from novacron.cluster.state.messages import (
     unpack,
 )
 from novacron.cluster.state.store import StateStore
-from novacron.cluster.state.voters.core import Node, Seat, Step, next_step
+from novacron.cluster.state.voters.core import REPLACED_AFTER, Node, Seat, Step, next_step
 from novacron.errors import NovaCronError
 from novacron.network import Network
 
@@ -78,6 +80,7 @@ class Growth:
     """
     Args:
       wanted: Most voters.
+      is_removal_confirmed: Whether a voter vouches for the removal of the node with that id.
     """
 
     def __init__(
@@ -88,7 +91,9 @@ class Growth:
         seats: Seats,
         store: StateStore,
         wanted: int,
+        is_removal_confirmed: Callable[[str], bool],
     ) -> None:
+        self._is_removal_confirmed = is_removal_confirmed
         self._own = own
         self._store = store
         self._network = network
@@ -231,8 +236,21 @@ class Growth:
             away = 0.0 if about is not None else self._away(node)
         else:
             away = 0.0 if about and about.state == "serves" else self._away(f"{node}/etcd")
-        removed = about is None and node in self._network.members.removed
+        removed = (
+            about is None
+            and node in self._network.members.removed
+            # Any peer can claim a removal, and must not gain a vote by that.
+            and (away >= REPLACED_AFTER or self._is_removal_confirmed(node) or self._has_heir(row))
+        )
         return Seat(node, row.learner, started or bool(row.name), away, gone, removed)
+
+    def _has_heir(self, row: EtcdSeat) -> bool:
+        """Whether another node is connected from that member's IP address, as after a reinstallation."""
+        host = host_of(row.peer_url.removeprefix("https://"))
+        return any(
+            session.node_id != row.name and host_of(session.stream.peer_address) == host
+            for session in self._network.sessions()
+        )
 
     def _even_for(self, seats: list[Seat]) -> float:
         voters = sum(not seat.learner for seat in seats)
