@@ -12,6 +12,10 @@ from tests.api.stand_ins import IdentityStandIn
 class StateStandIn:
     available = True
     is_standalone = True
+    confirmed_removal = ""
+
+    async def confirm_removal(self, node_id: str) -> None:
+        self.confirmed_removal = node_id
 
     async def recover(self, *, others_stay_off: bool) -> Mapping[str, Any]:
         if not others_stay_off:

@@ -247,6 +247,8 @@ async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
         assert removed.json() == {"node_id": "b", "name": "b", "vms": ["web"]}
     assert pair.a.network is not None
     assert pair.a.network.forgotten == pair.here.failover.given_up == ["b"]
+    assert pair.a.state is not None
+    assert pair.a.state.confirmed_removal == "b"
 
 
 async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair) -> None:

@@ -127,7 +127,7 @@ class Cluster(Group):
             node, network, orchestration.neighbours, orchestration.failover.give_up
         )
         if self._services.state is not None:
-            (await self._services.state.service()).members.confirm_removal(node.id)
+            await self._services.state.confirm_removal(node.id)
         vms = sorted(vm["name"] for vm in left if vm["id"] not in own_vms)
         return {"node_id": node.id, "name": node.name, "vms": vms}
 

@@ -135,6 +135,10 @@ class State(Announcer, ObservableComponent):
         await service.mode.leave_gossip()
         return await self.describe()
 
+    async def confirm_removal(self, node_id: str) -> None:
+        """An operator has removed that node: if this one is a voter, its vote passes on at once."""
+        (await self.service()).members.confirm_removal(node_id)
+
     async def _run(self) -> None:
         await self._ready.wait()
         if not self._data.state.exists():

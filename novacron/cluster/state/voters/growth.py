@@ -292,6 +292,9 @@ class Growth:
                 await member.promote(row.id)
             else:
                 await member.remove(row.id)
+                if step.node not in said:
+                    # Dialling a dead node would delay its successor; it finds out if it returns.
+                    return
                 try:
                     await self._tell(step.node, None)
                 except NovaCronError as exc:
