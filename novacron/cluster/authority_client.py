@@ -250,7 +250,7 @@ def check_presented(
         raise _wrong(
             where,
             f"node {node} is one of the cluster, but not the one that holds the authority's key",
-            "name the node where the token was made",
+            "name a voter, or the node where the token was made",
         )
     return authority
 

@@ -1,4 +1,4 @@
-"""The two requests of a joined node to the authority's node: renew my certificate, and note how far I
+"""The two requests of a joined node to a holder of the CA key: renew my certificate, and note how far I
 am in a rotation.
 
 Both are signed with the key of the node's present certificate (proof of possession) and carry nothing
@@ -55,6 +55,8 @@ REPORT_RETRY: Final = RetryPolicy(
 SETTLING: Final = 5.0
 """Seconds a report waits for the node's peers to have new certificates too. A peer that takes longer
 shows as behind in the rotation status itself."""
+
+NEW_KEY_SECONDS: Final = 15.0
 
 Proven = TypeVar("Proven", Sign, Report)
 
@@ -129,6 +131,10 @@ class AuthorityRequests:
             self.failure, self._key = "", b""
 
     async def _renew(self, joined: JoinedMaterial) -> None:
+        if self._security.certificates.holds_authority_key:
+            await trio.to_thread.run_sync(lambda: joined.renew_with(self._security.issuer()))
+            await self._security.renew_certificate(force=False)
+            return
         sign, self._key = await trio.to_thread.run_sync(_prepare, joined, self._key)
         body = pack(sign)
         answers: list[str] = []
@@ -139,14 +145,14 @@ class AuthorityRequests:
             except NovaCronError as exc:
                 answers.append(f"{session.node_id}: {exc.why or exc.what}")
                 continue
-            if answer.left_out:
+            if tuple(answer.left_out) != joined.joined.left_out:
                 await trio.to_thread.run_sync(joined.leave_out, answer.left_out)
             await self._security.renew_certificate(force=False)
             return
         raise RenewalError(
             "the node's certificate is not renewed",
             why="; ".join(answers) if answers else "there is no session with any other node",
-            remedy="see that the authority's node runs and can be reached, by way of network.seeds; "
+            remedy="see that a node with the CA key runs and can be reached, by way of network.seeds; "
             "once the certificate has expired this node has to join again",
             key="network.seeds",
         )
@@ -190,17 +196,31 @@ class AuthorityRequests:
                 with trio.move_on_after(SETTLING):
                     while unsettled():
                         await self._network.wait_sessions_changed()
+            await self._wait_for_new_key()
             if await self._report(material.certificate, bundle.number):
                 backoff, reported = Backoff(REPORT_RETRY, random), news
             else:
                 with trio.move_on_after(backoff.next_delay(trio.current_time())):
                     await changed.wait()
 
+    async def _wait_for_new_key(self) -> None:
+        """The operator goes on when all have reported. By then a voter should have the new key too."""
+        certificates = self._security.certificates
+        with trio.move_on_after(NEW_KEY_SECONDS):
+            trusted = len(certificates.authority_hashes())
+            while 0 < len(certificates.held_keys()) < trusted:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+
     async def _report(self, path: Path, number: int) -> bool:
-        for session in self._candidates():
+        # Holders pass reports to each other through the shared state.
+        here = self._security.certificates.holds_authority_key
+        for session in [None] if here else self._candidates():
             try:
                 report = await trio.to_thread.run_sync(lambda: _prove(Report, number, path))
-                await session.request(REPORT, pack(report), within=ANSWER_TIMEOUT)
+                if session is None:
+                    await trio.to_thread.run_sync(self._note, report)
+                else:
+                    await session.request(REPORT, pack(report), within=ANSWER_TIMEOUT)
                 return True
             except NovaCronError as exc:
                 logger.debug("the rotation status is not reported yet: %s", exc)
@@ -211,7 +231,7 @@ class AuthorityRequests:
     async def answer(self, method: str, source: PeerSession, body: bytes) -> bytes:
         """Handle ``trust.sign`` or ``trust.report``, or pass it on to the authority's node."""
         message = unpack(Sign, body) if method == SIGN else unpack(Report, body)
-        if self._security.certificates.holds_authority:
+        if self._security.certificates.holds_authority_key:
             if isinstance(message, Sign):
                 return await trio.to_thread.run_sync(self._issue, message)
             return await trio.to_thread.run_sync(self._note, message)

@@ -68,8 +68,11 @@ class BundleExchange:
         self._in_use, self._issuer = self.number, material.issuer
         _NUMBER.set(self._in_use)
 
-    async def pull(self, session: PeerSession, number: int) -> None:
+    async def pull(self, session: PeerSession, number: int, *, other_holders: bool) -> None:
         """Ask the node of *session* for its list, which has the *number*.
+
+        Args:
+          other_holders: Whether other nodes hold the CA key, so that one of them may have made it.
 
         Raises:
           TrustBundleError: it is not to be believed.
@@ -79,6 +82,11 @@ class BundleExchange:
         certificates = self._security.certificates
         if number <= self.number:
             return
+        if certificates.holds_authority and other_holders:
+            data = await session.request(ROOTS, b"", within=ASK_TIMEOUT)
+            await trio.to_thread.run_sync(certificates.become_member, data)
+            if certificates.joined is None:
+                return
         if certificates.joined is None:
             if certificates.holds_authority:
                 raise SecurityError(
@@ -114,7 +122,7 @@ class BundleExchange:
           SecurityError: what is on disk cannot be used.
         """
         certificates = self._security.certificates
-        if certificates.holds_authority:
+        if certificates.held_keys():
             stamp = documents.stamp(certificates.material.authority)
             if stamp != self._stamp:
                 await self._security.renew_certificate(force=False)

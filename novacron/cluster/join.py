@@ -50,6 +50,10 @@ class Outcome(Record):
     """Whether an authority of this node's own lies in ``quarantine/`` now."""
     clocks_apart: float | None
     """Seconds by which the other clock is ahead of this one's, where that is worth a word."""
+    node_name: str = ""
+    """The name that the token was bound to, for ``system.name``; empty for none."""
+    notes: tuple[str, ...] = ()
+    """Sentences for the operator, about an earlier node with this host's name or address."""
 
 
 def join(
@@ -118,8 +122,11 @@ def join(
         join_journal.finish(directory)
         done = _already(directory, token, now())
         assert done is not None
+        notes = answer.get("notes")
         return done._replace(
-            set_aside=had_authority, clocks_apart=_clocks_apart(answer.get("time"), now())
+            set_aside=had_authority,
+            clocks_apart=_clocks_apart(answer.get("time"), now()),
+            notes=tuple(map(str, notes)) if isinstance(notes, list) else (),
         )
 
 
@@ -146,6 +153,7 @@ def _already(directory: DataDirectory, token: JoinTokenText, now: float) -> Outc
         joined.peer,
         False,
         None,
+        joined.node_name,
     )
 
 
@@ -189,7 +197,10 @@ def _check_left(
 def _check_no_dependents(directory: DataDirectory, force: bool, now: float) -> None:
     if not (directory.pki / "ca.key").exists():
         return
-    others = {entry.node_id for entry in Ledger(directory).read() if entry.live(now)}
+    entries = Ledger(directory).read()
+    others = {entry.node_id for entry in entries if entry.live(now)}
+    with contextlib.suppress(ValueError):
+        others.discard(decode_identity(read_file(directory.identity) or b""))
     if others and not force:
         raise LivedNodeError(
             "this node holds an authority that others live by",
@@ -299,7 +310,10 @@ def _granted(
     if peer.startswith(":"):
         # A node that listens on every address says only its port; the host is the one just reached.
         peer = join_address(address[0], None) + peer
-    return Granted(asked, certificate, pem, revocations, where, now, left_out, names, peer)
+    node_name = str(answer.get("node_name") or "")
+    return Granted(
+        asked, certificate, pem, revocations, where, now, left_out, names, peer, node_name
+    )
 
 
 def _clocks_apart(said: Any, now: float) -> float | None:

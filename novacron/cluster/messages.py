@@ -6,6 +6,9 @@
 ``trust.sign``       a request for a new certificate, which a peer may pass on to the authority's node
 ``trust.roots``      the trust bundle; empty where there is none
 ``trust.report``     that a node has taken that bundle, which a peer may pass on as well
+``trust.holder``     which CA keys a node has, and whether it would give them to the asker
+``trust.key``        the CA keys, for a voter
+``trust.issued``     ledger entries of a first node that does not vote, for a voter to publish
 """
 
 from __future__ import annotations
@@ -24,6 +27,9 @@ AUTHORITY: Final = "trust.authority"
 SIGN: Final = "trust.sign"
 ROOTS: Final = "trust.roots"
 REPORT: Final = "trust.report"
+HOLDER: Final = "trust.holder"
+KEY: Final = "trust.key"
+ISSUED: Final = "trust.issued"
 
 _PROOF: Final = b"novacron: renew my certificate with this request\0"
 """Before what is signed, so that the signature means nothing else anywhere."""
@@ -77,7 +83,31 @@ class Report(Record):
         return _REPORTED + self.number.to_bytes(8, "big")
 
 
-M = TypeVar("M", State, Sign, Signed, Report)
+class Holder(Record):
+    keys: list[str]
+    """Hashes of the CA keys that the node has."""
+    in_hsm: bool
+    """Whether a hardware module protects them, so that they are not copied."""
+    would_release: bool
+    """Whether it would give them to the asker now."""
+
+
+class Keys(Record):
+    keys: list[bytes]
+    """Private keys as DER."""
+
+
+class IssuedRecord(Record):
+    entry: bytes
+    """One entry of the ledger, as JSON."""
+    proof: Signature
+    """The CA key's signature."""
+
+    def signed_text(self) -> bytes:
+        return b"novacron: this certificate was issued\0" + self.entry
+
+
+M = TypeVar("M", State, Sign, Signed, Report, Holder, Keys, IssuedRecord)
 
 _FITS: Final[dict[str, Callable[[Any], bool]]] = {
     "bool": lambda value: type(value) is bool,
@@ -85,6 +115,9 @@ _FITS: Final[dict[str, Callable[[Any], bool]]] = {
     "str": lambda value: type(value) is str and len(value) <= 64,
     "bytes": lambda value: type(value) is bytes and 0 < len(value) <= 16 * 1024,
     "Signature": lambda value: type(value) is bytes and 0 < len(value) <= 512,
+    "list[bytes]": lambda value: (
+        type(value) is list and len(value) <= 2 and all(type(key) is bytes for key in value)
+    ),
     "list[str]": lambda value: (
         type(value) is list and len(value) <= 64 and all(type(name) is str for name in value)
     ),
@@ -92,7 +125,7 @@ _FITS: Final[dict[str, Callable[[Any], bool]]] = {
 """Type and limits of a field, by its annotation."""
 
 
-def pack(message: State | Sign | Signed | Report) -> bytes:
+def pack(message: Record) -> bytes:
     return encode_payload(message._asdict())
 
 

@@ -3,11 +3,13 @@
 Which certificates are revoked goes from peer to peer: whenever two nodes meet they tell each other
 the number of their list, the one that is behind asks for the other's, and tells its own peers in
 turn. A list is signed by the authority and only ever replaced by one with a higher number, so that
-nobody on the way can do more than withhold it.
+nobody on the way can do more than withhold it. A holder of the CA key that meets entries which its
+own list lacks signs a list with both.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Mapping
 from functools import partial
@@ -18,12 +20,14 @@ import trio
 from novacron.cluster import messages
 from novacron.cluster.bundle_exchange import ASK_TIMEOUT, BundleExchange, record_change
 from novacron.cluster.messages import State, pack, unpack
+from novacron.cluster.state.component import State as SharedState
 from novacron.component import (
     HEALTHY,
     Criticality,
     Health,
     HealthDepth,
     HealthState,
+    JsonObject,
     ObservableComponent,
     Phase,
 )
@@ -32,15 +36,22 @@ from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.observe import Counter
 from novacron.security import Security
+from novacron.security.errors import NotAuthorityError, RevocationListError
 
 if TYPE_CHECKING:
+    from novacron.cluster.authority_admission import Admission
+    from novacron.cluster.authority_keys import KeyExchange
+    from novacron.cluster.authority_records import RecordExchange
     from novacron.cluster.authority_requests import AuthorityRequests
+    from novacron.cluster.state.service import Service
 
 logger = logging.getLogger("novacron.trust")
 
 WATCH_EVERY: Final = 1.0
 """Seconds between looks at whether ``novacron certificate revoke`` has written a new list, or
 ``novacron pki rotate`` another: two ``stat``."""
+
+STATE_RESTART_POLL_SECONDS: Final = 5.0
 
 _LISTS = Counter(
     "novacron_revocation_lists_total",
@@ -53,13 +64,20 @@ _EXPELLED = Counter(
 
 
 class Trust(ObservableComponent):
-    """Renewal and revocation."""
+    """Admission, renewal and revocation."""
 
     name: ClassVar[str] = "trust"
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.WARNING
 
-    def __init__(self, security: Security, network: Network) -> None:
+    def __init__(
+        self, security: Security, network: Network, state: SharedState | None = None
+    ) -> None:
+        self._shared_state = state
+        self._keys: KeyExchange | None = None
+        self._records: RecordExchange | None = None
+        """Both are None until the node has had a peer."""
+        self._renewing = False
         self._security = security
         self._network = network
         self._issuers: set[str] = set()
@@ -67,14 +85,19 @@ class Trust(ObservableComponent):
         self._bundles = BundleExchange(security, network, self._bundle_changed)
         self._pulling = trio.Lock()
         self._latest: dict[PeerSession, State] = {}
-        self._compared: dict[PeerSession, trio.Event] = {}
+        self._compared: dict[PeerSession, tuple[int, trio.Event]] = {}
+        """The number of the peer's list when it was last compared."""
         self._nursery: trio.Nursery | None = None
+        self._applied_number = 0
         self._failure = ""
         self._unread = ""
         """Why the list of authorities on disk is not used."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._issuers.clear()
+        self._keys = self._records = None
+        self._renewing = False
+        self._applied_number = self._security.certificates.revocations.current.number
         self._bundles.open()
         await nursery.start(self._live)
         for method, handler in self._handlers().items():
@@ -85,9 +108,41 @@ class Trust(ObservableComponent):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._meet)
             self._nursery.start_soon(self._watch)
-            if self._security.certificates.joined is not None:
-                self._nursery.start_soon(self._keep_in_touch, self._nursery)
+            if self._shared_state is not None:
+                self._nursery.start_soon(self._share_authority, self._shared_state)
+            self._start_renewing()
             task_status.started()
+
+    def _start_renewing(self) -> None:
+        joined = self._security.certificates.joined is not None
+        if joined and not self._renewing and self._nursery is not None:
+            self._renewing = True
+            self._nursery.start_soon(self._keep_in_touch, self._nursery)
+
+    async def _share_authority(self, state: SharedState) -> None:
+        await state.wait_started()
+        while True:
+            service = state.started_service
+            async with trio.open_nursery() as nursery:
+                if service is not None:
+                    keys, records = await trio.to_thread.run_sync(self._exchanges, service)
+                    self._keys, self._records = keys, records
+                    nursery.start_soon(records.run)
+                    nursery.start_soon(keys.run)
+                while state.started_service is service:  # noqa: ASYNC110
+                    await trio.sleep(STATE_RESTART_POLL_SECONDS)
+                self._keys = self._records = None
+                nursery.cancel_scope.cancel()
+
+    def _exchanges(self, service: Service) -> tuple[KeyExchange, RecordExchange]:
+        """In a thread, for the imports."""
+        from novacron.cluster.authority_keys import KeyExchange
+        from novacron.cluster.authority_records import RecordExchange
+
+        security, network = self._security, self._network
+        records = RecordExchange(security, network, service, self._issuers)
+        keys = KeyExchange(security, network, service, records, self._issuers, self.renew)
+        return keys, records
 
     async def shutdown(self) -> None:
         for method in self._handlers():
@@ -104,7 +159,45 @@ class Trust(ObservableComponent):
             messages.ROOTS: self._bundles.give,
             messages.SIGN: partial(self._answer, messages.SIGN),
             messages.REPORT: partial(self._answer, messages.REPORT),
+            messages.HOLDER: partial(self._answer_voter, messages.HOLDER),
+            messages.KEY: partial(self._answer_voter, messages.KEY),
+            messages.ISSUED: partial(self._answer_voter, messages.ISSUED),
         }
+
+    async def _answer_voter(self, method: str, session: PeerSession, body: bytes) -> bytes:
+        if self._keys is None or self._records is None:
+            raise NotAuthorityError("this node has not started its shared state")
+        if method == messages.ISSUED:
+            return await self._records.take_issued(body)
+        if method == messages.KEY:
+            return await self._keys.release(session)
+        return await self._keys.describe_to(session)
+
+    async def admission(self) -> Admission:
+        """Join tokens, joins and revocations, as this node serves them."""
+
+        def make() -> Admission:
+            from novacron.cluster.authority_admission import Admission
+
+            return Admission(self._security, self._network, self._issuers, self._records)
+
+        return await trio.to_thread.run_sync(make)
+
+    async def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
+        """See :meth:`Admission.revoke`."""
+        return await (await self.admission()).revoke(target, reason)
+
+    async def fetch_join_token(self, secret: str) -> None:
+        """Before *secret* is checked: another voter may have made that token a moment ago."""
+        if self._records is not None:
+            await self._records.fetch_token(secret)
+
+    async def describe_authority(self) -> JsonObject:
+        """The nodes that hold the CA key, and what their loss would mean."""
+        from novacron.cluster.authority_holders import describe
+
+        external = self._shared_state is not None and self._shared_state.uses_external_etcd
+        return await describe(self._security, self._network, self._issuers, external_etcd=external)
 
     def _authority(self) -> AuthorityRequests:
         """Imported when it is needed: by a joined node in the background, by others perhaps never."""
@@ -121,7 +214,11 @@ class Trust(ObservableComponent):
         nursery.start_soon(requests.keep_reporting, self._bundles.unsettled)
 
     async def _answer(self, method: str, session: PeerSession, body: bytes) -> bytes:
-        return await self._authority().answer(method, session, body)
+        answer = await self._authority().answer(method, session, body)
+        if self._records is not None and method == messages.SIGN:
+            # Before the node has its certificate, so that any voter can revoke it.
+            await self._records.try_publish()
+        return answer
 
     async def renew(self) -> None:
         """Take a new certificate of this node into use now.
@@ -146,6 +243,8 @@ class Trust(ObservableComponent):
         if self._nursery is None:
             return Health(HealthState.UNKNOWN, "not started")
         failure = self._failure or self._unread or self._network.shut_out
+        if not failure and self._keys is not None and self._records is not None:
+            failure = self._keys.trouble or self._records.failure
         if failure:
             return Health(HealthState.DEGRADED, failure)
         renewal = self._requests
@@ -161,7 +260,7 @@ class Trust(ObservableComponent):
             "authorities": list(certificates.authority_hashes()),
             "roots": certificates.material.roots_number,
             "issued_by": certificates.material.issuer,
-            "issues": certificates.holds_authority,
+            "issues": certificates.holds_authority_key,
             "issuers": sorted(self._issuers),
             "revocation_list": current.number,
             "revoked": len(current.entries),
@@ -175,7 +274,7 @@ class Trust(ObservableComponent):
         certificates = self._security.certificates
         return State(
             certificates.revocations.current.number,
-            certificates.holds_authority,
+            certificates.holds_authority_key,
             int(certificates.material.ca_not_after),
             certificates.material.roots_number,
             certificates.material.issuer,
@@ -242,7 +341,9 @@ class Trust(ObservableComponent):
             # First: by these authorities the rest is signed.
             if state.roots > self._bundles.number:
                 async with self._pulling:
-                    await self._bundles.pull(session, state.roots)
+                    await self._bundles.pull(
+                        session, state.roots, other_holders=bool(self._issuers)
+                    )
             mine = self._state()
             if self._bundles.outdated(session, state) and self._nursery is not None:
                 self._nursery.start_soon(self._bundles.make_anew, session)
@@ -251,7 +352,7 @@ class Trust(ObservableComponent):
             if state.authority_ends > mine.authority_ends:
                 await self._pull_authority(session)
             if state.number > 0:
-                await self._compare(session)
+                await self._compare(session, state.number)
         except NovaCronError as exc:
             logger.warning(
                 "cannot use the trust state of node %s: %s",
@@ -266,8 +367,11 @@ class Trust(ObservableComponent):
     def _wake(self) -> None:
         if self._requests is not None:
             self._requests.wake()
+        if self._keys is not None:
+            self._keys.wake()
 
     def _bundle_changed(self) -> None:
+        self._start_renewing()
         self._wake()
         self._tell_all()
 
@@ -280,32 +384,39 @@ class Trust(ObservableComponent):
             if number <= revocations.current.number:
                 return
             data = await session.request(messages.REVOKED, b"", within=ASK_TIMEOUT)
+            before = revocations.current.pem
             try:
                 newer = await trio.to_thread.run_sync(revocations.offer_blocking, data)
             except SecurityError:
                 _LISTS.inc("refused")
                 raise
+            if newer and before and self._security.certificates.holds_authority_key:
+                # Another voter may have signed it before it heard of this node's list.
+                with contextlib.suppress(RevocationListError):  # that was of a former authority
+                    await trio.to_thread.run_sync(self._taken_back, before)
         _LISTS.inc("taken" if newer else "known")
         if newer:
-            await self._applied(session)
+            await self._applied(session if revocations.current.pem == data else None)
 
-    async def _compare(self, session: PeerSession) -> None:
-        """On the authority's node, once a session: its files may be those of a backup, and then what
-        was revoked since is on the lists of others alone, under numbers that it gives again."""
-        if not self._security.certificates.holds_authority:
+    async def _compare(self, session: PeerSession, number: int = 0) -> None:
+        """On a holder of the CA key, once for each list of a peer. The peer's list may have entries
+        that this node's lacks, under the same *number* or a lower one: another voter signed it, or
+        this node's files are those of a backup."""
+        if not self._security.certificates.holds_authority_key:
             return
-        done = self._compared.get(session)
-        if done is not None:
+        compared, done = self._compared.get(session, (-1, trio.Event()))
+        if compared >= number:
             await done.wait()
             return
-        done = self._compared[session] = trio.Event()
+        done = trio.Event()
+        self._compared[session] = number, done
         try:
             data = await session.request(messages.REVOKED, b"", within=ASK_TIMEOUT)
             differs = data not in (b"", self._security.certificates.revocations.current.pem)
             if differs and await trio.to_thread.run_sync(self._taken_back, data):
                 logger.warning(
-                    "the list of revoked certificates was made anew from that of node %s: this "
-                    "node's files are older",
+                    "the list of revoked certificates was made anew from that of node %s, which had "
+                    "entries that this node lacked",
                     session.node_id,
                 )
                 await self._applied(None)
@@ -327,7 +438,9 @@ class Trust(ObservableComponent):
 
     async def _give_list(self, session: PeerSession, body: bytes) -> bytes:
         # First what the other has: it is about to forget it for what it gets.
-        await self._compare(session)
+        # A holder merges by itself, and two that waited for each other here would wait in vain.
+        if session.node_id not in self._issuers:
+            await self._compare(session)
         return self._security.certificates.revocations.current.pem
 
     async def _watch(self) -> None:
@@ -336,9 +449,10 @@ class Trust(ObservableComponent):
         told = self._state()
         while True:
             await trio.sleep(WATCH_EVERY)
-            if self._state().authority_ends > told.authority_ends:
+            present = self._state()
+            if present.authority_ends > told.authority_ends or present.issues != told.issues:
                 self._tell_all()
-            told = self._state()
+            told = present
             try:
                 await self._bundles.look()
             except SecurityError as exc:
@@ -347,21 +461,23 @@ class Trust(ObservableComponent):
                 self._unread = str(exc)
                 continue
             self._unread = ""
-            if not revocations.changed_on_disk:
-                continue
-            try:
-                newer = await trio.to_thread.run_sync(revocations.refresh_blocking)
-            except SecurityError as exc:
-                self._failure = str(exc)
-                logger.error("the list of revoked certificates on disk is not used: %s", exc)
-                continue
-            self._failure = ""
-            if newer:
-                await self._applied(None)
+            if revocations.changed_on_disk:
+                try:
+                    await trio.to_thread.run_sync(revocations.refresh_blocking)
+                except SecurityError as exc:
+                    self._failure = str(exc)
+                    logger.error("the list of revoked certificates on disk is not used: %s", exc)
+                    continue
+                self._failure = ""
+            # By number: this process signs lists too, and then the file is no news.
+            await self._applied(None)
 
     async def _applied(self, source: PeerSession | None) -> None:
-        """A newer list is in use: nobody on it is served any more, and everybody else is told."""
+        """If a newer list is in use: nobody on it is served any more, and everybody else is told."""
         current = self._security.certificates.revocations.current
+        if current.number <= self._applied_number:
+            return
+        self._applied_number = current.number
         logger.info(
             "a new list of revoked certificates is in use",
             extra={

@@ -114,7 +114,7 @@ class Security(ObservableComponent, ReloadableComponent):
     def preflight(self) -> None:
         """Raises as :meth:`initialize`, about keys and certificates."""
         # Not in a hardware module: a wrong PIN would count against its token.
-        if not self._settings.master_key.startswith("pkcs11:"):
+        if not self.master_key_in_hsm:
             self.keyring.check()
         self.certificates.check(self._identity.foreseen() or "")
 
@@ -145,6 +145,10 @@ class Security(ObservableComponent, ReloadableComponent):
         from novacron.security.pki.join_tokens import JoinTokens  # a boot needs none of it
 
         return JoinTokens(self._directory, now=self.now)
+
+    @property
+    def master_key_in_hsm(self) -> bool:
+        return self._settings.master_key.startswith("pkcs11:")
 
     def issuer(self) -> Issuer:
         """The issuer of other nodes' certificates. The first call imports X.509: use a thread."""

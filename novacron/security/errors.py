@@ -110,6 +110,10 @@ class RequestRefusedError(SecurityError, InvalidError):
     code: ClassVar[str] = "security.certificate_request"
 
 
+class JoinTokenSharedError(JoinTokenError):
+    """Other voters accept the join token too, so the shared state must decide who uses it."""
+
+
 class JoinConflictError(SecurityError, ConflictError):
     """The node's id or key belongs to another node already."""
 

@@ -25,6 +25,7 @@ R = TypeVar("R", bound=Record)
 _CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "str": str,
     "int": int,
+    "bool": bool,
     "float": float,
     "bytes": lambda text: base64.b64decode(text, validate=True),
     "tuple[str, ...]": lambda items: tuple(map(str, items)),

@@ -34,6 +34,8 @@ NAMES = {
 _OTHERS = {
     "boot.report",
     "certificate.renew",
+    "certificate.revoke",
+    "join_token.create",
     "cluster.recover",
     "node.join",
     "node.remove",

@@ -298,5 +298,5 @@ def test_a_node_without_the_authoritys_key_says_where_to_go(holder: Holder) -> N
         lambda: holder.issuer.renew(OTHER_ID, "1", b""),
         lambda: holder.issuer.revoke(OTHER_ID),
     ):
-        with pytest.raises(NotAuthorityError, match="pki init"):
+        with pytest.raises(NotAuthorityError, match="on a voter"):
             act()

@@ -259,6 +259,36 @@ class JoinRequest(Request):
     )
 
 
+class JoinTokenRequest(Request):
+    """A join token to create."""
+
+    node_name: str | None = Field(
+        None,
+        pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$",
+        description="The new node's name, which its certificate then holds. A reinstalled host replaces the dead node with this name and its address.",
+    )
+    ttl: float | None = Field(
+        None, ge=1, le=30 * 86400, description="Seconds it is valid; null for 600."
+    )
+
+
+class RevocationRequest(Request):
+    """Certificates to revoke."""
+
+    target: str = Field(
+        min_length=1,
+        max_length=128,
+        description="A node's name, its id or the beginning of that, or a serial.",
+    )
+    reason: Literal[
+        "unspecified",
+        "key-compromise",
+        "superseded",
+        "cessation-of-operation",
+        "privilege-withdrawn",
+    ] = Field("unspecified", description="As in RFC 5280.")
+
+
 class OfModel(Request):
     """One model."""
 

@@ -19,7 +19,10 @@ class SharedState(Group):
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Who keeps the state that the nodes share, who leads, why it is so, and what a lost node would
         mean now."""
-        return await self._state.describe()
+        view, trust = await self._state.describe(), self._services.trust
+        if trust is not None and trust.available:
+            view = {**view, "authority": await trust.describe_authority()}
+        return view
 
     @operation("cluster.recover", "POST /cluster/recover", answer="ClusterView")
     async def recover(self, caller: Caller, request: requests.RecoverCluster) -> JsonObject:

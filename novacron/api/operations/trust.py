@@ -1,4 +1,4 @@
-"""Operations for joining the cluster, renewing the node's certificate, and reading the audit log."""
+"""Operations for joining the cluster, renewing and revoking certificates, and reading the audit log."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from novacron.component import JsonObject
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
+    from novacron.cluster.authority_admission import Admission
 
 
 class Trust(Group):
@@ -35,18 +36,67 @@ class Trust(Group):
                 remedy="set api.tls to on here, and make another token",
                 key="api.tls",
             )
-        issuer = await trio.to_thread.run_sync(security.issuer)
-        grant = await trio.to_thread.run_sync(issuer.join, name, request.csr.encode())
+        trust = self._services.trust
+        if trust is not None and trust.available:
+            grant, notes = await (await trust.admission()).join(name, request.csr.encode())
+        else:
+            issuer = await trio.to_thread.run_sync(security.issuer)
+            grant, notes = (
+                await trio.to_thread.run_sync(issuer.join, name, request.csr.encode()),
+                [],
+            )
         caller.target = f"node:{grant.node_id}"
         return {
             **grant._asdict(),
             "left_out": list(grant.left_out),
+            "notes": notes,
             "not_after": documents.to_text(grant.not_after),
             "revocations": security.certificates.revocations.current.pem.decode(),
             "authority_node": self._services.identity.node_id,
             "peer": self._peer_address(),
             "time": documents.to_text(security.now()),
         }
+
+    @operation(
+        "join_token.create",
+        "POST /join-tokens",
+        answer="CreatedJoinToken",
+        creates=True,
+        forgiving=False,
+    )
+    async def create_join_token(
+        self, caller: Caller, request: requests.JoinTokenRequest
+    ) -> JsonObject:
+        """Create a token with which one host joins the cluster. Ask a node that holds the CA key: a
+        voter, or the first node. The token is in this answer and nowhere else."""
+        admission = await self._admission()
+        created = await admission.create_token(request.node_name or "", request.ttl)
+        caller.target = f"token:{created.id}"
+        expires = documents.to_text(created.expires)
+        return {**created._asdict(), "expires": expires, "node_name": request.node_name}
+
+    @operation(
+        "certificate.revoke",
+        "POST /certificates/revoke",
+        answer="RevokedCertificates",
+        forgiving=False,
+    )
+    async def revoke(self, caller: Caller, request: requests.RevocationRequest) -> JsonObject:
+        """Revoke all certificates of a node, or one by its serial, in the whole cluster. Ask a node that
+        holds the CA key. It cannot be undone."""
+        caller.target = f"certificate:{request.target}"
+        admission = await self._admission()
+        return {"revoked": await admission.revoke(request.target.strip(), request.reason)}
+
+    async def _admission(self) -> Admission:
+        trust = self._services.trust
+        if trust is None or not trust.available:
+            raise NotHereError(
+                "this node admits and revokes no nodes",
+                why="its component trust does not serve",
+                remedy="`novacron components` says why",
+            )
+        return await trust.admission()
 
     @operation("certificate.renew", "POST /certificate/renew", answer="RenewedCertificate")
     async def renew(self, caller: Caller, request: requests.Nothing) -> JsonObject:

@@ -9,7 +9,7 @@ import sys
 from novacron import installation, rights
 from novacron.address import partition_address
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.output.tables import as_json
+from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.config.options import add_configuration_options
 from novacron.text import decode
@@ -110,6 +110,8 @@ def run(args: argparse.Namespace) -> int:
     )
     if outcome.left_out:
         print(f"Left out, since another node has them: {', '.join(outcome.left_out)}.")
+    for note in outcome.notes:
+        print(cell(note))
     if outcome.set_aside:
         print("The authority it had of its own lies in quarantine/ in the data directory now.")
     if outcome.clocks_apart is not None:

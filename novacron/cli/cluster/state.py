@@ -87,6 +87,11 @@ def _shown(answer: Mapping[str, Any]) -> str:
         lines.append("This node takes over no machine: one comes here only by a migration.")
     if answer.get("loss"):
         lines.append(f"If a node is lost: {cell(answer['loss'])}.")
+    authority = answer.get("authority") or {}
+    if authority.get("holders"):
+        lines.append(f"The CA key is on {', '.join(map(cell, authority['holders']))}.")
+    if authority.get("warning"):
+        lines.append(f"Warning: {cell(authority['warning'])}.")
     if answer.get("next"):
         lines.append(f"Next: {cell(answer['next'])}")
     voters = items_of(answer, "voters")

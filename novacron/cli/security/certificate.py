@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -24,6 +25,7 @@ from novacron.errors import SecurityError
 if TYPE_CHECKING:
     from cryptography import x509
 
+    from novacron.security.pki.issuer import Grant
     from novacron.security.pki.own_material import OwnMaterial
 
 _DAY = 86400.0
@@ -71,7 +73,7 @@ def register(subparsers: Subparsers) -> None:
         "issue a new certificate",
         "Issue a new key and certificate with the node's own authority; a running node takes them\n"
         "into use within a minute, for new sessions. A node that has joined another's authority\n"
-        "has a peer issue it, for which it must run.",
+        "and is no voter has a peer issue it, for which it must run.",
         [("novacron certificate renew", "after the clock was put right, for example")],
     )
     renew.set_defaults(run=renew_certificate)
@@ -91,8 +93,8 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "revoke",
         "make a node's certificates invalid, everywhere",
-        "Revoke every valid certificate of a node, or one by its serial: on the node that holds the\n"
-        "authority. A running node ends the sessions at once and tells its peers, which tell theirs;\n"
+        "Revoke every valid certificate of a node, or one by its serial: on a voter or the first\n"
+        "node. A running node ends the sessions at once and tells its peers, which tell theirs;\n"
         "one that is away learns of it when it meets any of them. It cannot be undone: a node that is\n"
         "to come back joins again.",
         [
@@ -184,7 +186,7 @@ def renew_certificate(args: argparse.Namespace) -> int:
             key="security.certificate",
         )
     if (node.directory.pki / "joined.json").exists():
-        found = _renew_by_peers(args)
+        found = _renew_joined(args, node)
     else:
         source = own_material(node)
         node.record("certificate.renew", "certificate")
@@ -194,31 +196,49 @@ def renew_certificate(args: argparse.Namespace) -> int:
     return report(args, found, text)
 
 
+def _configured_names(node: StoredNode) -> tuple[str, ...]:
+    from novacron.security.pki.names import certificate_names
+
+    network = node.settings.network
+    return certificate_names(
+        network.listen_address, network.advertise_address, node.settings.api.listen_address
+    )
+
+
 def own_material(node: StoredNode) -> OwnMaterial:
     """The source of the certificate of a node that holds its own authority."""
-    from novacron.security.pki.names import certificate_names
     from novacron.security.pki.own_material import OwnMaterial
 
-    settings = node.settings
-    names = certificate_names(
-        settings.network.listen_address,
-        settings.network.advertise_address,
-        settings.api.listen_address,
-    )
-    return OwnMaterial(
-        node.directory, settings.security, node.node_id(), node.keyring(), names, time.time
-    )
+    security, names = node.settings.security, _configured_names(node)
+    return OwnMaterial(node.directory, security, node.node_id(), node.keyring(), names, time.time)
 
 
-def _renew_by_peers(args: argparse.Namespace) -> Any:
+def renew_with_copy(node: StoredNode) -> Grant:
+    """Renew a voter's certificate with its copy of the CA key."""
+    from novacron.security.pki.joined_material import JoinedMaterial, read_joined
+
+    joined, security = read_joined(node.directory), node.settings.security
+    assert joined is not None
+    source = JoinedMaterial(
+        node.directory, security, node.node_id(), _configured_names(node), joined
+    )
+    return source.renew_with(node.issuer())
+
+
+def _renew_joined(args: argparse.Namespace, node: StoredNode) -> Any:
     from novacron.cli.client import NodeNotRunningError, client_for
     from novacron.cli.context_file import LOCAL
+    from novacron.security.pki import key_files
 
     args.address = args.token_file = args.ca_file = None
     args.context = LOCAL
     try:
         client = client_for(args)
     except NodeNotRunningError as exc:
+        if key_files.copies(node.directory):
+            node.record("certificate.renew", "certificate")
+            grant = renew_with_copy(node)
+            return {"serial": grant.serial, "not_after": documents.to_text(grant.not_after)}
         raise NodeNotRunningError(
             "cannot renew the certificate",
             why="this node has joined another's authority, which it asks by way of its peers, and it "
@@ -229,12 +249,16 @@ def _renew_by_peers(args: argparse.Namespace) -> Any:
 
 
 def list_certificates(args: argparse.Namespace) -> int:
-    from novacron.security.pki import trust_bundle
+    from novacron.security.pki import key_files, trust_bundle
     from novacron.security.pki.ledger import Ledger
 
     node = StoredNode(args, change=False)
     now = time.time()
     entries = Ledger(node.directory).read()
+    if (node.directory.pki / "joined.json").exists() and not key_files.copies(node.directory):
+        print(
+            "novacron: this node has no CA key; run this on a voter for the list", file=sys.stderr
+        )
     authorities = node.directory.pki / "ca.pem"
     bundle = trust_bundle.read(read(authorities), str(authorities)) if entries else None
     former = bundle.forgotten() if bundle is not None else ()

@@ -24,8 +24,8 @@ def register(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "pki",
         help="make, show and replace the cluster's certificate authority",
-        description="Make, show and replace the certificate authority of a cluster. One node holds its key;\n"
-        "the others join it with tokens made there. Every node makes an authority of its own at its\n"
+        description="Make, show and replace the certificate authority of a cluster. The first node and the\n"
+        "voters hold its key; others join with tokens made there. Every node makes an authority of its own at its\n"
         "first boot, so that a cluster can begin with any node.",
         formatter_class=Formatter,
         epilog=manual(
@@ -93,7 +93,7 @@ def show_authority(args: argparse.Namespace) -> int:
 
 def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
     from novacron.cli.security.certificate import read
-    from novacron.security.pki import inspection, trust_bundle
+    from novacron.security.pki import inspection, key_files, trust_bundle
     from novacron.security.pki.joined_material import read_joined
     from novacron.security.pki.ledger import Ledger
 
@@ -103,10 +103,11 @@ def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
     data = read(path)
     roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
     bundle = None if outside else trust_bundle.read(data, str(path))
+    held_here = joined is None or bool(key_files.copies(directory))
     found: dict[str, Any] = {
         "authority": inspection.key_hash(roots[0].public_key()),
         "name": inspection.authority_name(roots[0]),
-        "held": "outside" if outside else "by another node" if joined else "by this node",
+        "held": "outside" if outside else "by this node" if held_here else "by another node",
         "certificate": str(path),
         "not_after": documents.to_text(roots[0].not_valid_after_utc.timestamp()),
         "revocation_list": _list_number(directory, roots),

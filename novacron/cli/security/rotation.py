@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, pairs, table
-from novacron.cli.security.certificate import own_material
+from novacron.cli.security.certificate import own_material, renew_with_copy
 from novacron.cli.stored import StoredNode, Subparsers, add_action, duration, report
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ def register(actions: Subparsers) -> None:
     parser = actions.add_parser(
         "rotate",
         help="replace the authority's key while the cluster runs",
-        description="Replace the key of the cluster's authority, on the node that holds it, beside the\n"
+        description="Replace the key of the cluster's authority, on one node that holds it, beside the\n"
         "running nodes. Nobody is restarted, and no node that belongs to the cluster is refused at any\n"
         "moment: first every node trusts both authorities, then each has its certificate issued by\n"
         "the new one, then the old one is forgotten. Each step is one command; cut short anywhere, run\n"
@@ -193,11 +193,20 @@ def issue_anew(args: argparse.Namespace) -> int:
     )
 
 
+def _renew_own(node: StoredNode) -> None:
+    """Unless the new authority has issued this node's certificate already."""
+    issuer = node.issuer()
+    if not issuer.has_joined:
+        own_material(node).material()
+    elif issuer.own_entry().authority != issuer.authority.hashes()[0]:
+        renew_with_copy(node)
+
+
 def finish_rotation(args: argparse.Namespace) -> int:
     node, rotation = _open(args, change=True)
     behind = [each.node_id for each in rotation.progress().behind]
     _record(node, "finish", rotation, forced=args.force, behind=behind)
-    progress, voided = rotation.finish(lambda: own_material(node).material(), force=args.force)
+    progress, voided = rotation.finish(lambda: _renew_own(node), force=args.force)
     if args.json:
         left = behind if args.force else []
         print(as_json({**progress.describe(), "revoked_tokens": voided, "left_behind": left}))

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import quote
@@ -30,6 +31,7 @@ from novacron.cli.stored import (
 )
 from novacron.errors import ApiError
 
+_PUBLISH_SECONDS = 5.0
 _ROOM = 512
 """Bytes. The longest token, a node's, has 136."""
 
@@ -207,6 +209,10 @@ def create_token(args: argparse.Namespace) -> int:
             undo.callback(issuer.tokens.revoke_blocking, id)
             secret += f"_{authority}"
             node.record("token.create", f"token:{id}", name=args.name or "", role="node")
+            if not _wait_for_voters(node, id):
+                about["warnings"].append(
+                    "the other voters do not know it yet: join by way of this node"
+                )
         else:
             node = StoredNode(args, change=True)
             tokens = node.tokens()
@@ -261,7 +267,12 @@ def revoke_token(args: argparse.Namespace) -> int:
         node = StoredNode(args, change=True)
         node.record("token.revoke", f"token:{args.id[:32]}")
         joins = node.join_tokens()
-        (joins if joins.find(args.id) else node.tokens()).revoke_blocking(args.id)
+        join_token = joins.find(args.id)
+        (joins if join_token else node.tokens()).revoke_blocking(args.id)
+        if join_token and join_token.published and not _wait_for_voters(node, args.id):
+            print(
+                "novacron: the other voters do not know yet: revoke it there too", file=sys.stderr
+            )
     return report(args, {"revoked": args.id}, f"Token {args.id} is not valid any more.")
 
 
@@ -299,6 +310,24 @@ def _join_warnings(node: StoredNode) -> list[str]:
             + "; set api.listen_address to an address that others reach, or api.tls to on"
         ]
     return []
+
+
+def _wait_for_voters(node: StoredNode, id: str) -> bool:
+    """Whether the running node has published the join token as it is now, or has nobody to tell."""
+    from novacron.security.pki.ledger import Ledger, key_holders
+
+    if not key_holders(Ledger(node.directory).read(), time.time()) - {node.node_id()}:
+        return True
+    try:
+        running_address(node.directory)
+    except ApiError:
+        return False
+    tokens, deadline = node.join_tokens(), time.monotonic() + _PUBLISH_SECONDS
+    while (token := tokens.find(id)) is not None and token.published != token.progress:
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.05)
+    return True
 
 
 def _grace(text: str) -> float:

@@ -104,6 +104,11 @@ class State(Announcer, ObservableComponent):
         return self._service
 
     @property
+    def started_service(self) -> Service | None:
+        """None until :meth:`wait_started` returns, and while this component restarts."""
+        return self._service
+
+    @property
     def is_standalone(self) -> bool:
         """Whether this node has never had a peer or used the state, so that there is nobody to ask."""
         return not (self._wanted.is_set() or self._data.state.exists() or self._network.has_members)

@@ -121,13 +121,19 @@ RULES: dict[str, Rule] = {
     "anchors.read": Rule(Role.VIEWER),
     # For join tokens alone, and all that they are for.
     "node.join": Rule(Role.JOIN, changes=True),
+    "join_token.create": Rule(Role.ADMIN, changes=True),
     "certificate.renew": Rule(Role.ADMIN, changes=True),
+    "certificate.revoke": Rule(Role.ADMIN, changes=True),
     # Between nodes: who knows the newer list of revoked certificates, and a node's own renewal. The
     # list is signed by the authority, so that it is no matter who passes it on.
     "trust.state": Rule(None, node=True),
     "trust.crl": Rule(None, node=True),
     "trust.authority": Rule(None, node=True),
     "trust.sign": Rule(None, node=True, changes=True),
+    # The handlers give the CA key only to a voter, and take only records that the CA key has signed.
+    "trust.holder": Rule(None, node=True),
+    "trust.key": Rule(None, node=True, changes=True),
+    "trust.issued": Rule(None, node=True, changes=True),
     # Which nodes each of the two knows; and that its id is in use by another one as well.
     "peers.members": Rule(None, node=True),
     "peers.in_use": Rule(None, node=True),

@@ -18,13 +18,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 from novacron.data_directory import DataDirectory
+from novacron.durable import remove_durably, write_durably
 from novacron.security.errors import CertificateError, NotAuthorityError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import inspection
 from novacron.security.pki.inspection import as_pem, authority_hash, key_hash, load_certificates
 from novacron.security.pki.trust_bundle import TrustBundle, own_chain
 from novacron.security.pki.trust_bundle import read as read_bundle
-from novacron.security.storage import held, read_file, write_file
+from novacron.security.storage import disk_errors, held, read_file, write_file
 
 _DAY = 86400.0
 _KEY_CONTEXT = b"novacron certificate authority key"
@@ -239,6 +240,18 @@ class Authority:
     def successors(self) -> Iterator[Path]:
         """Keys of new authorities that are there: one during a rotation."""
         return self.path.parent.glob("ca-*.key")
+
+    def has_former_key(self, former: str) -> bool:
+        """After a rotation: whether the key of the authority *former* is not destroyed yet."""
+        return self.successor_path(self.hashes()[0]).exists()
+
+    def destroy_former_key(self) -> None:
+        """The new key takes the place of the old one, which no name leads to from then on."""
+        path = self.successor_path(self.hashes()[0])
+        if path.exists():
+            with disk_errors("replace", self.key_path):
+                write_durably(self.key_path, path.read_bytes(), mode=0o600)
+                remove_durably(path)
 
     def write_key(self, path: Path, key: ec.EllipticCurvePrivateKey) -> None:
         der = inspection.private_bytes(key, serialization.Encoding.DER)

@@ -23,6 +23,7 @@ from novacron.observe import Counter, Gauge
 from novacron.record import Record
 from novacron.security.errors import CertificateError, PeerRejectedError
 from novacron.security.keys.keyring import Keyring
+from novacron.security.pki import key_files
 from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.revocations import Revocations
 
@@ -206,8 +207,46 @@ class Certificates:
 
     @property
     def holds_authority(self) -> bool:
-        """Whether this node holds the key of the authority it trusts, and may issue to others."""
+        """Whether this is the first node, which has made the authority. A voter's copy of the key
+        does not count: see :attr:`holds_authority_key`."""
         return self._source is not None and self._source.kind == "own"
+
+    @property
+    def holds_authority_key(self) -> bool:
+        """Whether this node can issue and revoke: as the first node, or with a voter's copy of the
+        key. Costs a ``stat``."""
+        return self.authority_hashes()[0] in self.held_keys()
+
+    def held_keys(self) -> tuple[str, ...]:
+        """The hashes of the trusted authorities whose key this node has."""
+        if self.joined is None:
+            return self.authority_hashes() if self.holds_authority else ()
+        return tuple(
+            hash
+            for hash in self.authority_hashes()
+            if key_files.copy_path(self._directory, hash).exists()
+        )
+
+    def become_member(self, bundle: bytes) -> None:
+        """On the first node: another voter has published the trust *bundle*. Its key may be one that
+        this node lacks, so from now on it lives like a node that has joined. Blocks.
+
+        Raises:
+          TrustBundleError: it is not to be believed; nothing has changed.
+          CertificateError, StorageFailedError: of this node's files.
+        """
+        from novacron.security.pki import trust_bundle
+        from novacron.security.pki.authority import Authority
+        from novacron.security.pki.authority_copy import demote_to_copies
+        from novacron.security.pki.joined_material import Joined
+
+        own = Authority(self._directory, self._keyring, self._settings.ca_days)
+        present = own.bundle()
+        offered = trust_bundle.check(bundle, own.certificates(), self._now())
+        if present is None or offered.number > present.number:
+            joined = Joined(self.authority_hashes()[0], self._now(), "a rotation", ())
+            demote_to_copies(own, self._directory, joined.encode())
+            self._source = self._kept_source(self.material.node_id)
 
     @property
     def joined(self) -> JoinedMaterial | None:

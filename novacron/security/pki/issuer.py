@@ -1,4 +1,4 @@
-"""Issuing and revoking other nodes' certificates, on the node that holds the authority's key.
+"""Issuing and revoking other nodes' certificates, on a node that holds the CA key.
 
 Every method blocks, on disk and on arithmetic, and may be called from several threads and processes
 at once: what is decided together is decided under the ledger's lock.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from cryptography import x509
 
@@ -25,12 +25,13 @@ from novacron.security.errors import (
     TokenNotFoundError,
 )
 from novacron.security.keys.keyring import Keyring
-from novacron.security.pki import inspection
+from novacron.security.pki import inspection, key_files
 from novacron.security.pki.authority import Authority
+from novacron.security.pki.authority_copy import AuthorityCopy
 from novacron.security.pki.join_tokens import JoinTokens
 from novacron.security.pki.ledger import Issued, Ledger
-from novacron.security.pki.names import LOOPBACK
-from novacron.security.pki.requests import Request, check_request, refused
+from novacron.security.pki.names import LOOPBACK, canonical_name
+from novacron.security.pki.requests import Request, check_request, make_request, refused
 from novacron.security.pki.revocations import (
     RevocationList,
     Revocations,
@@ -75,17 +76,20 @@ class Grant(Record):
     """Seconds since the epoch."""
     left_out: tuple[str, ...]
     """Names that were asked for and are another node's."""
+    node_name: str = ""
+    """The name that the join token was bound to."""
 
 
 def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) -> None:
     """Raise NotAuthorityError unless the node holds an authority that others can join."""
     joined = (directory.pki / "joined.json").exists()
-    if settings.certificate is not None or joined or not (directory.pki / "ca.key").exists():
+    has_key = key_files.copies(directory) if joined else (directory.pki / "ca.key").exists()
+    if settings.certificate is not None or not has_key:
         raise NotAuthorityError(
             "this node issues and revokes nothing",
             why="it does not hold the authority's key",
-            remedy="do this on the node where `novacron pki init` was run; `novacron pki show` tells "
-            "which authority this one trusts",
+            remedy="run this on a voter or the first node: `novacron cluster status` lists the nodes "
+            "that hold the CA key",
         )
 
 
@@ -107,16 +111,21 @@ class Issuer:
         self.settings = settings
         self.tokens = tokens
         self._revocations = revocations
-        self._node_id = node_id
+        self.node_id = node_id
         self.now = now
-        self.authority = Authority(directory, keyring, settings.ca_days)
+        self.has_joined = (directory.pki / "joined.json").exists()
+        kind = AuthorityCopy if self.has_joined else Authority
+        self.authority = kind(directory, keyring, settings.ca_days)
         self.ledger = Ledger(directory, now=now)
 
     # --- Issue ----------------------------------------------------------------------------------
 
-    def join(self, token: str, request: bytes) -> Grant:
+    def join(self, token: str, request: bytes, supersedes: Collection[str] = ()) -> Grant:
         """A certificate for the key of *request*, for which the join token with the id *token* is
         used up. The same request again, while the token lives, has the same answer.
+
+        Args:
+          supersedes: Ids of nodes that the applicant replaces. They are revoked, which frees their names.
 
         Raises:
           RequestRefusedError: of the request, see :func:`~novacron.security.pki.requests.check_request`.
@@ -141,8 +150,12 @@ class Issuer:
             self._check_room(asked, entries)
             # Used up before anything is issued: a crash between the two leaves a token that its key,
             # and no other, can use again.
-            self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
-            return self._issue(asked, entries, token)
+            claimed = self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
+            if supersedes:
+                old = [entry.serial for entry in entries if entry.node_id in supersedes]
+                why = Revoked(self.now(), _REASONS["superseded"])
+                entries = self._revoke(entries, dict.fromkeys(old, why), whole_node=True)
+            return self._issue(asked, entries, token, claimed.node_name)
 
     def renew(self, node_id: str, serial: str, request: bytes) -> Grant:
         """A new certificate for node *node_id*, which has shown that it is that node with the
@@ -171,7 +184,14 @@ class Issuer:
                 ):
                     return self._grant(entry, asked)
             self._check_room(asked, entries)
-            return self._issue(asked, entries, None)
+            bound = [entry.node_name for entry in entries if entry.node_id == node_id]
+            return self._issue(asked, entries, None, bound[-1] if bound else "")
+
+    def renew_own(self, names: Sequence[str]) -> tuple[bytes, Grant]:
+        """A new private key (PEM) and certificate for this node, a voter. Raises as :meth:`renew`."""
+        key, serial = inspection.new_key(), f"{self.own_certificate().serial_number:x}"
+        grant = self.renew(self.node_id, serial, make_request(key, self.node_id, names))
+        return inspection.private_bytes(key), grant
 
     def _by_present_authority(self, entry: Issued) -> bool:
         """Whether the authority that issues now has issued it."""
@@ -197,7 +217,7 @@ class Issuer:
                 )
 
     def _check_id(self, asked: Request, entries: Sequence[Issued], token: str) -> None:
-        if asked.node_id == self._node_id:
+        if asked.node_id == self.node_id:
             raise JoinConflictError(
                 f"node {asked.node_id} cannot join itself",
                 why="the data directory that joins has this node's id: it is a copy of this one's",
@@ -235,10 +255,18 @@ class Issuer:
             why = f"there are {len(entries)} on record"
             raise TokenLimitError(what, why=why, remedy="wait until some have expired for 30 days")
 
-    def _issue(self, asked: Request, entries: list[Issued], token: str | None) -> Grant:
+    def _issue(
+        self, asked: Request, entries: list[Issued], token: str | None, node_name: str
+    ) -> Grant:
+        if node_name:
+            every = dict.fromkeys((*asked.names, canonical_name(node_name)))
+            asked = asked._replace(names=tuple(every))
+        holder = asked.node_id == self.node_id
         days, backdate = self.settings.certificate_days, self.settings.clock_tolerance
         names, now = self._names(asked, entries), self.now()
-        certificate = self.authority.certify(asked.key, asked.node_id, names, days, now, backdate)
+        certificate = self.authority.certify(
+            asked.key, asked.node_id, names, days, now, backdate, holder=holder
+        )
         # Read from the certificate: the authority may be replaced between two looks at it.
         issuer = inspection.issuer_of(certificate, self.authority.certificates(), (), self.now())
         entry = Issued(
@@ -251,6 +279,8 @@ class Issuer:
             inspection.as_pem(certificate).decode(),
             token,
             authority=inspection.authority_hash(issuer),
+            node_name=node_name,
+            holder=holder,
         )
         # On record before anybody has it: what was given out can be revoked.
         self.ledger.write([*entries, entry])
@@ -266,7 +296,8 @@ class Issuer:
             if entry.node_id != asked.node_id and entry.live(now)
             for name in entry.names
         }
-        taken |= set(inspection.host_names(self.own_certificate()))
+        if asked.node_id != self.node_id:
+            taken |= set(inspection.host_names(self.own_certificate()))
         return [name for name in asked.names if name in LOOPBACK or name not in taken]
 
     def own_certificate(self) -> x509.Certificate:
@@ -274,6 +305,23 @@ class Issuer:
         if (data := read_file(path)) is None:
             return self.authority.certificate()
         return inspection.load_certificates(data, str(path))[0]
+
+    def own_entry(self) -> Issued:
+        """This node's certificate, as the ledger would have it."""
+        own = self.own_certificate()
+        not_before, not_after = inspection.validity(own)
+        issuer = inspection.issuer_of(own, self.authority.certificates(), (), self.now())
+        return Issued(
+            f"{own.serial_number:x}",
+            self.node_id,
+            inspection.key_hash(own.public_key()),
+            tuple(inspection.host_names(own)),
+            min(not_before + self.settings.clock_tolerance, self.now()),
+            not_after,
+            inspection.as_pem(own).decode(),
+            authority=inspection.authority_hash(issuer),
+            holder=inspection.holds_authority(own),
+        )
 
     def _grant(self, entry: Issued, asked: Request) -> Grant:
         left_out = tuple(name for name in asked.names if name not in entry.names)
@@ -286,6 +334,7 @@ class Issuer:
             self.authority.path.read_text("ascii"),
             entry.not_after,
             left_out,
+            entry.node_name,
         )
 
     # --- Revoke ---------------------------------------------------------------------------------
@@ -305,12 +354,14 @@ class Issuer:
         target = target.lower().replace(":", "")
         with self.ledger.changing() as entries:
             chosen = self._chosen(target, entries)
-            self._revoke(entries, dict.fromkeys(chosen, Revoked(self.now(), _REASONS[reason])))
+            added = dict.fromkeys(chosen, Revoked(self.now(), _REASONS[reason]))
+            self._revoke(entries, added, whole_node=target.lstrip("0") not in chosen)
             return sorted(chosen)
 
     def take_back(self, found: RevocationList) -> bool:
         """Make a new list where *found*, another one of this authority, or the ledger has certificates
-        revoked that the present list has not: one of them is from a backup. Returns whether it did.
+        revoked that the present list has not: another voter made it, or one of them is from a backup.
+        Returns whether it did.
 
         Raises as :meth:`revoke`.
         """
@@ -351,8 +402,8 @@ class Issuer:
             raise JoinConflictError(
                 "refusing to revoke this node's own certificate",
                 why="it holds the authority: nobody could tell the others",
-                remedy="replace it with `novacron certificate renew`, then revoke the old one by its "
-                "serial",
+                remedy="revoke the node on another voter; or replace the certificate with `novacron "
+                "certificate renew`, then revoke the old one by its serial",
             )
         serials = {entry.serial for entry in entries if entry.serial == serial}
         if serials:
@@ -379,6 +430,10 @@ class Issuer:
             remedy="list what was issued with `novacron certificate list`",
         )
 
+    def listed(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
+        """The entries of the present revocation list that are still needed."""
+        return self._valid(self._revocations.current.entries, entries)
+
     def _kept(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
         """The entries that have to stay on the list: a certificate that has expired needs no entry.
         The list itself is where to start from: it may come from a time that this node's ledger, once
@@ -399,17 +454,25 @@ class Issuer:
             if ends.get(serial, each.at + _LONGEST_VALIDITY) > horizon
         }
 
-    def _revoke(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
+    def _revoke(
+        self, entries: Sequence[Issued], added: Mapping[str, Revoked], *, whole_node: bool = False
+    ) -> list[Issued]:
         marked = [
             entry._replace(revoked=added[entry.serial].at, reason=added[entry.serial].reason)
             if entry.serial in added and entry.revoked is None
             else entry
             for entry in entries
         ]
+        if whole_node:
+            marked = [
+                entry._replace(node_revoked=True) if entry.serial in added else entry
+                for entry in marked
+            ]
         # The ledger first: from then on no renewal is granted, and a command that is cut short
         # here is simply repeated.
         self.ledger.write(marked)
         self._publish(marked, added)
+        return marked
 
     def _publish(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
         for _ in range(_ATTEMPTS):

@@ -4,7 +4,7 @@ Two states. *asked*: the key for which a certificate is asked for, kept so that 
 lost can be had again (the token is used up by that key). *granted*: everything that the node will
 live by, in one file; from then on the join has happened, and putting the parts in their places is
 repeated by the next command or boot until it is done. What the node had before is
-set aside in ``quarantine/``, never removed.
+set aside in ``quarantine/``; only a voter's copy of the CA key is deleted.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory, remove_durably, write_durably
 from novacron.record import Record
 from novacron.security.keys.references import register
+from novacron.security.pki import key_files
 from novacron.security.pki.joined_material import Joined
 from novacron.security.storage import disk_errors, read_document, write_document
 
@@ -44,6 +45,7 @@ class Granted(Record):
     names: tuple[str, ...]
     """This and the next: see :class:`~novacron.security.pki.joined_material.Joined`."""
     peer: str = ""
+    node_name: str = ""
 
 
 def journal(directory: DataDirectory) -> Path:
@@ -95,6 +97,7 @@ def finish(directory: DataDirectory) -> bool:
         granted.names,
         granted.asked.token,
         granted.peer,
+        granted.node_name,
     )
     pki = directory.pki
     new = {
@@ -103,12 +106,14 @@ def finish(directory: DataDirectory) -> bool:
         pki / "node.pem": ((granted.asked.key + granted.certificate).encode(), 0o600),
         pki / "joined.json": (joined.encode(), 0o600),
     }
+    key_files.remove_copies(directory)
     with disk_errors("write", pki):
         for path in (
             pki / "ca.key",
             *pki.glob("ca-*.key"),
             pki / "issued.json",
             pki / "rotation.json",
+            pki / "crl-earlier.json",
             directory.secrets / "join-tokens.json",
         ):
             if path.exists():

@@ -11,7 +11,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron import documents
 from novacron.config.schema import SecuritySettings
@@ -19,13 +19,16 @@ from novacron.data_directory import DataDirectory
 from novacron.record import Record
 from novacron.security.errors import CertificateError, NotAuthorityError
 from novacron.security.keys.references import read_secret_file, register
-from novacron.security.pki import trust_bundle
+from novacron.security.pki import key_files, trust_bundle
 from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.names import MOST_NAMES, canonical_name
-from novacron.security.storage import read_document, read_file, read_record, write_file
+from novacron.security.storage import held, read_document, read_file, read_record, write_file
+
+if TYPE_CHECKING:
+    from novacron.security.pki.issuer import Grant, Issuer
 
 JOIN_AGAIN = (
-    "join again: make a token on the authority's node with `novacron token create --role node "
+    "join again: make a token on a voter with `novacron token create --role node "
     "--node-id {node_id}`, then `novacron join HOST:PORT --token …` here; see the runbook "
     "join-refused"
 )
@@ -48,6 +51,8 @@ class Joined(Record):
     """Id of the join token: the same command once more has nothing left to do."""
     peer: str = ""
     """``host:port`` of the peer listener of the authority's node; empty where it did not say."""
+    node_name: str = ""
+    """The name that the join token was bound to."""
 
     def encode(self) -> bytes:
         return documents.encode({"version": 1, **self._asdict()})
@@ -62,7 +67,7 @@ def read_joined(directory: DataDirectory) -> Joined | None:
     path = directory.pki / "joined.json"
     try:
         body = read_document(path)
-        return None if body is None else read_record(Joined, body)
+        return None if body is None else read_record(Joined, {"node_name": "", **body})
     except ValueError as exc:
         raise CertificateError(
             f"cannot read {path}",
@@ -154,6 +159,8 @@ class JoinedMaterial(MaterialSource):
                     "before this node had a certificate of the new one"
                 )
             remedy = JOIN_AGAIN.format(node_id=self.node_id)
+            if key_files.copies(self.directory):
+                remedy = f"run `novacron certificate renew` here, or {remedy}"
             raise CertificateError(exc.what, why=why, remedy=remedy) from exc
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
         return self._record(data, ca_data)
@@ -183,6 +190,17 @@ class JoinedMaterial(MaterialSource):
         # the checks pass over and TLS does not.
         write_file(self.path, key + b"".join(map(as_pem, (granted, *shown))))
 
+    def renew_with(self, issuer: Issuer) -> Grant:
+        """Replace the certificate by means of this voter's copy of the CA key.
+
+        Raises as :meth:`Issuer.renew` and :meth:`install`.
+        """
+        key, grant = issuer.renew_own(self.wanted)
+        self.install(key, grant.certificate.encode())
+        if grant.left_out != self.joined.left_out:
+            self.leave_out(grant.left_out)
+        return grant
+
     def leave_out(self, names: Sequence[str]) -> None:
         """Remember that *names* are another node's, so that they are not asked for again and again.
 
@@ -201,11 +219,16 @@ class JoinedMaterial(MaterialSource):
           TrustBundleError: it is not to be believed; what was there stays.
           CertificateError, StorageFailedError: as :meth:`install`.
         """
-        roots, present = self._trusted()
-        offered = trust_bundle.check(data, roots, self.now())
-        if present is not None and offered.number <= present.number:
-            return False
-        write_file(self.authority_path, offered.pem(), mode=0o644)
+        from novacron.security.pki.inspection import authority_hash
+
+        # On a voter, `novacron pki rotate` may be changing the same file.
+        with held(self.directory.pki / "ca.lock"):
+            roots, present = self._trusted()
+            offered = trust_bundle.check(data, roots, self.now())
+            if present is not None and offered.number <= present.number:
+                return False
+            write_file(self.authority_path, offered.pem(), mode=0o644)
+            key_files.remove_copies(self.directory, keep=map(authority_hash, self._trusted()[0]))
         return True
 
     def install_authority(self, data: bytes) -> bool:

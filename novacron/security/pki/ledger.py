@@ -1,7 +1,7 @@
 """The ledger of the certificates that an authority has issued and revoked: ``pki/issued.json``.
 
 By it a node's id stays one node's, a repeated request gets the certificate it got before, and what
-was issued can be revoked. The node's own certificate is not in it: that is in its own file.
+was issued can be revoked. The first node's own certificate is in it once the cluster has voters.
 """
 
 from __future__ import annotations
@@ -40,6 +40,12 @@ class Issued(Record):
     authority: str = ""
     """Hash of the key that has issued it; empty where that was the cluster's first, before it could be
     replaced."""
+    node_name: str = ""
+    """The name that the join token was bound to; renewals keep it."""
+    holder: bool = False
+    """Whether it says that its node holds the CA key."""
+    node_revoked: bool = False
+    """Whether the whole node was revoked, and not only this certificate."""
 
     def live(self, now: float) -> bool:
         return self.revoked is None and now < self.not_after
@@ -71,6 +77,12 @@ class Issued(Record):
         }
 
 
+def key_holders(entries: Sequence[Issued], now: float) -> set[str]:
+    """Ids of the nodes whose newest valid certificate says that they hold the CA key."""
+    newest = {entry.node_id: entry for entry in entries if entry.live(now)}
+    return {node_id for node_id, entry in newest.items() if entry.holder}
+
+
 class Ledger:
     """Every method blocks on the disk."""
 
@@ -97,8 +109,8 @@ class Ledger:
         """
         try:
             entries = (read_document(self.path, 1) or {}).get("issued", ())
-            # Older releases did not note the authority.
-            return [read_record(Issued, {"authority": "", **entry}) for entry in entries]
+            # Older releases wrote fewer fields.
+            return [read_record(Issued, {**Issued._defaults, **entry}) for entry in entries]
         except (ValueError, TypeError) as exc:
             # Going on without would give a node's id away a second time.
             raise CertificateError(

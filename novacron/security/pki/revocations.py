@@ -1,13 +1,16 @@
 """The list of revoked certificates: ``pki/crl.pem``, a CRL of X.509 (RFC 5280).
 
 It is signed by the authority, so that it does not matter which node one has it from. Its number only
-grows: an older list never takes the place of a newer one. ``pki/crl.json`` is what was found in it
+grows: an older list never takes the place of a newer one. Two voters may each sign a list before they
+hear of the other's, so entries that a newer list lacks stay in force, in ``pki/crl-earlier.json``.
+ ``pki/crl.json`` is what was found in it
 when its signature was checked, for boots that import no X.509; like ``verified.json`` it
 protects from nothing that could not be done to the key beside it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -19,7 +22,14 @@ from novacron.durable import write_atomically
 from novacron.observe import Gauge
 from novacron.record import Record
 from novacron.security.errors import RevocationListError
-from novacron.security.storage import disk_errors, held, read_file, write_file
+from novacron.security.storage import (
+    disk_errors,
+    held,
+    read_document,
+    read_file,
+    write_document,
+    write_file,
+)
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -170,10 +180,12 @@ class Revocations:
         self._stamp: documents.Stamp | None = None
         self._mutex = threading.Lock()
         self.current = NONE
+        self._earlier_path = directory.pki / "crl-earlier.json"
+        self._earlier: dict[str, Revoked] = {}
 
     def find(self, serial: str) -> Revoked | None:
         """When and why the certificate with the *serial* (hexadecimal) was revoked."""
-        return self.current.entries.get(serial)
+        return self.current.entries.get(serial) or self._earlier.get(serial)
 
     @property
     def changed_on_disk(self) -> bool:
@@ -194,6 +206,7 @@ class Revocations:
         """
         self._authorities, self._roots = tuple(authorities), roots
         self._use(NONE, None)
+        self._read_earlier()
         try:
             self.refresh_blocking()
         except RevocationListError as exc:
@@ -245,6 +258,8 @@ class Revocations:
                     self._stamp = stamp
                 self._record(found)
             newer = found.number > self.current.number
+            if newer:
+                self._read_earlier()
             self._use(found if newer else self.current, stamp)
             return newer
 
@@ -262,10 +277,29 @@ class Revocations:
             with self._mutex:
                 if found.number <= self.current.number:
                     return False
+                self._keep_dropped(found)
                 write_file(self.path, found.pem, mode=0o644)
                 self._record(found)
                 self._use(found, documents.stamp(self.path))
                 return True
+
+    def _read_earlier(self) -> None:
+        # If it is damaged, the voters' merged list has its entries too, or soon will.
+        with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
+            stored = (read_document(self._earlier_path, 1) or {"entries": {}})["entries"]
+            self._earlier = {
+                str(serial): Revoked(float(at), str(reason))
+                for serial, (at, reason) in stored.items()
+            }
+
+    def _keep_dropped(self, newer: RevocationList) -> None:
+        known = {**self._earlier, **self.current.entries}
+        dropped = [(serial, each) for serial, each in known.items() if serial not in newer.entries]
+        earlier = dict(sorted(dropped, key=lambda item: item[1].at)[-MOST_ENTRIES:])
+        if earlier != self._earlier:
+            entries = {serial: list(each) for serial, each in earlier.items()}
+            write_document(self._earlier_path, {"version": 1, "entries": entries})
+            self._earlier = earlier
 
     def _use(self, found: RevocationList, stamp: documents.Stamp | None) -> None:
         self.current, self._stamp = found, stamp

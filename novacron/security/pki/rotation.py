@@ -1,4 +1,4 @@
-"""Replacing the authority's key, on the node that holds it, step by step.
+"""Replacing the authority's key, on a node that holds it, step by step.
 
 Where a rotation stands is what the bundle in ``pki/ca.pem`` says (:mod:`novacron.security.pki.trust_bundle`),
 and which keys lie beside it; there is no second journal that could say something else. Each step is
@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from novacron import documents
-from novacron.durable import remove_durably, write_durably
+from novacron.durable import remove_durably
 from novacron.record import Record
 from novacron.security.errors import RotationError
 from novacron.security.pki.inspection import as_pem, key_hash, load_certificates, new_key
@@ -116,8 +116,8 @@ class Rotation:
         if bundle.stage != SETTLED:
             stage = bundle.stage
             new, old = roots if stage == ISSUING else reversed(roots)
-        elif (left := self._left()) is not None:
-            if left == self._authority.successor_path(roots[0]):
+        elif self._left() is not None:
+            if bundle.former and self._authority.has_former_key(bundle.former[-1]):
                 stage, new, old = "finishing", roots[0], bundle.former[-1]
             else:
                 stage = "beginning"
@@ -142,7 +142,7 @@ class Rotation:
         newest = {
             entry.node_id: entry
             for entry in sorted(self._issuer.ledger.read(), key=lambda entry: entry.issued)
-            if entry.live(now)
+            if entry.live(now) and entry.node_id != self._issuer.node_id
         }
         found = []
         for node_id, entry in sorted(newest.items()):
@@ -244,18 +244,9 @@ class Rotation:
                 voided = self._issuer.tokens.void_before_blocking(bundle.made)
                 former = (*bundle.former, progress.old)[-MOST_FORMER:]
                 self._publish(SETTLED, roots=bundle.roots[:1], former=former)
-            self._destroy_old_key()
+            self.status.forget()
+            self._authority.destroy_former_key()
         return self.progress(), voided
-
-    def _destroy_old_key(self) -> None:
-        """The new key takes the place of the old one, which no name leads to from then on."""
-        path = self._left()
-        if path is None:
-            return
-        self.status.forget()
-        with disk_errors("replace", self._authority.key_path):
-            write_durably(self._authority.key_path, path.read_bytes(), mode=0o600)
-            remove_durably(path)
 
     def abort(self) -> Progress:
         """Give the new key up, before it has issued anything. Again is harmless.

@@ -1,6 +1,6 @@
 """The rotation status: each node's latest report while the authority's key is replaced.
 
-The authority's node keeps it in ``pki/rotation.json``. A report says which trust bundle a node has,
+Each holder of the key keeps it in ``pki/rotation.json``. A report says which trust bundle a node has,
 and which authority has issued its certificate. Only a newer one counts: a replay changes nothing.
 """
 
@@ -19,6 +19,13 @@ class NodeReport(Record):
     """Hash of the key that issued the certificate with which it said so."""
     at: float
     """Seconds since the epoch."""
+
+    def supersedes(self, before: NodeReport | None, issuing: str) -> bool:
+        """*issuing*: hash of the key that issues now. A node that has reported with a certificate of
+        that key does not go back to an older one."""
+        if before is None or self.number != before.number:
+            return before is None or self.number > before.number
+        return before.issuer not in (self.issuer, issuing)
 
 
 class RotationStatus:
@@ -44,22 +51,10 @@ class RotationStatus:
             return {}
 
     def note(self, node_id: str, found: NodeReport, issuing: str) -> None:
-        """
-        Args:
-          issuing: Hash of the key that issues now; a node that has reported with a
-            certificate of that key does not go back to an older one.
-
-        Raises:
-          StorageFailedError: it is not kept.
-        """
+        """Store *found* if it :meth:`~NodeReport.supersedes`. Raises StorageFailedError."""
         with held(self._lock_path):
             known = self.read()
-            before = known.get(node_id)
-            if before is not None and (
-                found.number < before.number
-                # Said again, by the node or by somebody who has kept it: worth no write.
-                or (found.number == before.number and before.issuer in (found.issuer, issuing))
-            ):
+            if not found.supersedes(known.get(node_id), issuing):
                 return
             known[node_id] = found
             body = {"version": 1, "nodes": {node: list(each) for node, each in known.items()}}

@@ -220,6 +220,13 @@ class OtherNode(Answer):
     cannot_vote: str = Field(description="Why, and what to do; empty where it could.")
 
 
+class AuthorityView(Answer):
+    """Where the key of the cluster's CA is."""
+
+    holders: list[str] = Field(description="Names of the reachable nodes that hold it.")
+    warning: str = Field(description="Says so if one node or none does; else empty.")
+
+
 class ClusterView(Answer):
     """Who keeps the state that the nodes share."""
 
@@ -232,6 +239,7 @@ class ClusterView(Answer):
     others: list[OtherNode]
     loss: str = Field(description="What a lost node would mean now.")
     next: str = Field(description="What the cluster waits for to have others vote.")
+    authority: AuthorityView | None = None
 
 
 class PathMode(Answer):

@@ -76,12 +76,33 @@ class Joined(Answer):
     )
     not_after: str
     left_out: list[str] = Field(description="Names that were asked for and are another node's.")
+    node_name: str = Field(description="The name that the token was bound to; empty for none.")
+    notes: list[str] = Field(
+        description="For the operator: what to do about an earlier node with this host's name or address."
+    )
     revocations: str
     authority_node: str = Field(description="Id of the node that answers.")
     peer: str = Field(
         description="Where other nodes reach it; only the port where it listens on every address."
     )
     time: str = Field(description="By its clock.")
+
+
+class CreatedJoinToken(Answer):
+    """A token with which one host joins."""
+
+    id: str
+    token: str = Field(description="The secret, for `novacron join`.")
+    authority: str = Field(description="SHA-256 of the CA's public key.")
+    expires: str
+    node_name: str | None
+    any_voter: bool = Field(description="Whether all voters accept it; else only this node does.")
+
+
+class RevokedCertificates(Answer):
+    """What a revocation has covered."""
+
+    revoked: list[str] = Field(description="Serials.")
 
 
 class RenewedCertificate(Answer):

@@ -1,0 +1,99 @@
+"""Which nodes hold the CA key, and what their loss would mean."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+import trio
+
+from novacron.cluster.messages import HOLDER, Holder, unpack
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.network import Network
+from novacron.network.session import PeerSession
+from novacron.security import Security
+
+REACH_SECONDS: Final = 1.0
+ASK_SECONDS: Final = 3.0
+MAX_ASKED: Final = 12
+
+
+def name_of(network: Network, node_id: str) -> str:
+    names = (row["name"] for row in network.nodes() if row["node_id"] == node_id)
+    return next(names, "") or node_id[:8]
+
+
+async def reach(
+    network: Network, node_ids: Iterable[str], seconds: float = REACH_SECONDS
+) -> list[PeerSession]:
+    """Sessions with those of the nodes that can be reached."""
+    wanted = list(dict.fromkeys(node_ids))[:MAX_ASKED]
+
+    async def dial(node_id: str) -> None:
+        try:
+            await network.reach(node_id)
+        except NovaCronError:
+            return
+
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            for node_id in wanted:
+                if network.session(node_id) is None:
+                    nursery.start_soon(dial, node_id)
+    return [session for node_id in wanted if (session := network.session(node_id)) is not None]
+
+
+async def survey(
+    sessions: Iterable[PeerSession], seconds: float = ASK_SECONDS
+) -> dict[str, Holder | None]:
+    """The answers to ``trust.holder`` by node id; None from an older release. A silent node is left out."""
+    answers: dict[str, Holder | None] = {}
+
+    async def ask(session: PeerSession) -> None:
+        try:
+            body = await session.request(HOLDER, b"", within=seconds + 1.0)
+            answers[session.node_id] = unpack(Holder, body)
+        except NovaCronError:
+            if session.outcome is None:
+                answers[session.node_id] = None
+
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            for session in sessions:
+                nursery.start_soon(ask, session)
+    return answers
+
+
+async def describe(
+    security: Security, network: Network, issuers: Collection[str], *, external_etcd: bool
+) -> JsonObject:
+    """For ``cluster status``. *issuers*: the peers that last said that they hold the key."""
+    certificates = security.certificates
+    if certificates.joined is None and not certificates.holds_authority:
+        return {"holders": [], "warning": ""}  # The operator's own CA issues the certificates.
+    issuing = certificates.authority_hashes()[0]
+    answers = await survey(await reach(network, issuers), seconds=REACH_SECONDS)
+    in_hsm = {
+        node_id: answer is not None and answer.in_hsm
+        for node_id, answer in answers.items()
+        if answer is None or issuing in answer.keys
+    }
+    if certificates.holds_authority_key:
+        in_hsm[certificates.material.node_id] = security.master_key_in_hsm
+    names = sorted(name_of(network, node_id) for node_id in in_hsm)
+    warning = ""
+    if not names:
+        warning = "no node with the CA key answers: no node can join, renew or be revoked"
+    elif len(names) == 1:
+        if any(in_hsm.values()):
+            why = "an HSM protects the key, so it is not copied"
+        elif external_etcd:
+            why = "the key is not copied with an external etcd"
+        else:
+            why = "only voters get a copy"
+        warning = (
+            f"{names[0]} is a single point of failure: without it no node can join, renew or be "
+            f"revoked ({why})"
+        )
+    return {"holders": names, "warning": warning}

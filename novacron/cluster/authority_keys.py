@@ -1,0 +1,253 @@
+"""Copies the CA key to each voter, and deletes the copy of a node that no longer votes.
+
+A holder releases the key only to a node that its own etcd lists as a full voter: any node can gossip a
+list of voters. So with an external etcd, or without any, the key stays where it is. A key that an HSM
+protects stays there too.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.cluster import authority_holders as holders
+from novacron.cluster.messages import KEY, Holder, Keys, pack, unpack
+from novacron.cluster.state.errors import StateError
+from novacron.errors import NovaCronError
+from novacron.network import Network
+from novacron.network.session import PeerSession
+from novacron.security import Security
+from novacron.security.errors import NotAuthorityError
+from novacron.security.pki import inspection, key_files
+from novacron.security.pki.authority_copy import AuthorityCopy
+
+if TYPE_CHECKING:
+    from novacron.cluster.authority_records import RecordExchange
+    from novacron.cluster.state.service import Service
+
+logger = logging.getLogger("novacron.trust")
+
+POLL_SECONDS: Final = 1.0
+LONGEST_RETRY_SECONDS: Final = 30.0
+UPKEEP_SECONDS: Final = 3600.0
+RELEASE_SECONDS: Final = 30.0
+UNREACHABLE_GRACE_SECONDS: Final = 10.0
+"""A holder that restarts, or this node's own boot, is no fault."""
+
+
+class KeyExchange:
+    """
+    Args:
+      issuers: The peers that last said that they hold the key.
+      renew: Replaces this node's certificate.
+    """
+
+    def __init__(
+        self,
+        security: Security,
+        network: Network,
+        service: Service,
+        records: RecordExchange,
+        issuers: set[str],
+        renew: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._security = security
+        self._certificates = security.certificates
+        self._network = network
+        self._service = service
+        self._records = records
+        self._issuers = issuers
+        self._renew = renew
+        self._woken = trio.Event()
+        self._unreachable_since: float | None = None
+        self._failure = ""
+
+    @property
+    def trouble(self) -> str:
+        """For the health check; empty if there is none."""
+        since = self._unreachable_since
+        if since is not None and trio.current_time() - since > UNREACHABLE_GRACE_SECONDS:
+            return (
+                "no node with the CA key is reachable, so no node can join, renew its certificate or "
+                "be revoked; see the runbook authority-key"
+            )
+        return self._failure
+
+    # --- For other nodes ---------------------------------------------------------------------------
+
+    async def describe_to(self, session: PeerSession) -> bytes:
+        """Handles ``trust.holder``."""
+        held = self._certificates.held_keys()
+        would_release = bool(held) and not await self._refusal(session.node_id)
+        return pack(Holder(list(held), self._security.master_key_in_hsm, would_release))
+
+    async def release(self, session: PeerSession) -> bytes:
+        """Handles ``trust.key``."""
+        if why := await self._refusal(session.node_id):
+            raise NotAuthorityError(f"the CA key is not released: {why}")
+        # The new holder must know every certificate, this node's too, even if this node dies next.
+        await self._records.publish(tokens=False)
+        if self._certificates.revocations.find(session.serial) is not None:
+            raise NotAuthorityError("the CA key is not released: the certificate is revoked")
+        return pack(Keys(await trio.to_thread.run_sync(self._export)))
+
+    async def _refusal(self, node_id: str) -> str:
+        if not self._certificates.holds_authority_key:
+            return "this node does not hold it"
+        if self._security.master_key_in_hsm:
+            return "an HSM protects it"
+        if self._service.outside or not self._service.voter.running:
+            return "this node runs no etcd that could confirm a voter"
+        with trio.move_on_after(holders.ASK_SECONDS):
+            try:
+                # Without a leader, the list may be from before that node was removed.
+                if (await self._service.voter.member.standing()).leader != 0:
+                    seats = await self._service.voter.member.seats()
+                    voters = {seat.name for seat in seats if not seat.learner}
+                    return (
+                        "" if {node_id, self._service.node_id} <= voters else "only voters share it"
+                    )
+            except StateError as exc:
+                logger.debug("cannot list the members of etcd: %s", exc)
+        return "this node's etcd has no quorum"
+
+    def _export(self) -> list[bytes]:
+        from cryptography.hazmat.primitives.serialization import Encoding
+
+        authority = self._security.issuer().authority
+        keys = map(authority.key_of, self._certificates.held_keys())
+        return [inspection.private_bytes(key, Encoding.DER) for key in keys]
+
+    # --- For this node -----------------------------------------------------------------------------
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def run(self) -> None:
+        seen: object = None
+        due, delay = 0.0, POLL_SECONDS
+        while self._certificates.joined is not None or self._certificates.holds_authority:
+            self._woken = trio.Event()
+            situation = self._situation()
+            if situation != seen:
+                seen, due, delay = situation, 0.0, POLL_SECONDS
+            if trio.current_time() >= due:
+                settled = await self._try_reconcile()
+                due = trio.current_time() + (UPKEEP_SECONDS if settled else delay)
+                delay = min(delay * 2, LONGEST_RETRY_SECONDS)
+            with trio.move_on_after(POLL_SECONDS):
+                await self._woken.wait()
+
+    def _situation(self) -> object:
+        """All that :meth:`_reconcile` depends on and that is cheap to look at."""
+        return (
+            self._service.is_voter(self._service.node_id),
+            self._service.voter.running,
+            self._certificates.material.digest,
+            self._certificates.held_keys(),
+            self._connected_holders(),
+        )
+
+    def _connected_holders(self) -> set[str]:
+        return {node for node in self._issuers if self._network.session(node) is not None}
+
+    async def _try_reconcile(self) -> bool:
+        try:
+            settled = await self._reconcile()
+        except Exception as exc:
+            failure = f"cannot update this node's copy of the CA key: {exc}"
+            if failure != self._failure:
+                logger.warning(failure, exc_info=not isinstance(exc, NovaCronError))
+            self._failure = failure
+            return False
+        self._failure = ""
+        return settled
+
+    async def _reconcile(self) -> bool:
+        """Returns whether nothing is left to do."""
+        certificates = self._certificates
+        if certificates.joined is None:
+            return True
+        votes = not self._service.outside and self._service.is_voter(self._service.node_id)
+        if certificates.holds_authority_key or self._connected_holders():
+            self._unreachable_since = None
+        else:
+            self._unreachable_since = self._unreachable_since or trio.current_time()
+            voters = self._service.keepers.current.nodes if self._service.keepers.current else ()
+            others = [row["node_id"] for row in self._network.nodes()[1:]]
+            await holders.reach(self._network, [*self._issuers, *voters, *others])
+            return False
+        if votes:
+            settled = await self._fetch_keys()
+        else:
+            settled = not certificates.held_keys() or await self._delete_keys()
+        # A joining host shows its token only to a node whose certificate says that it holds the key.
+        marked = await trio.to_thread.run_sync(self._is_marked_as_holder)
+        if marked != certificates.holds_authority_key:
+            await self._renew()
+        if certificates.holds_authority_key:
+            await trio.to_thread.run_sync(self._renew_authority)
+        return settled
+
+    async def _fetch_keys(self) -> bool:
+        certificates = self._certificates
+        missing = set(certificates.authority_hashes()) - set(certificates.held_keys())
+        if not missing:
+            return True
+        voters = self._service.keepers.current.nodes if self._service.keepers.current else ()
+        others = [node for node in (*self._issuers, *voters) if node != self._service.node_id]
+        sessions = await holders.reach(self._network, others)
+        answers = await holders.survey(sessions)
+        for session in sessions:
+            answer = answers.get(session.node_id)
+            if answer is None or not answer.would_release or not missing & set(answer.keys):
+                continue
+            try:
+                keys = unpack(Keys, await session.request(KEY, b"", within=RELEASE_SECONDS)).keys
+            except NovaCronError as exc:
+                logger.debug("node %s did not send the CA key: %s", session.node_id, exc)
+                continue
+            stored = await trio.to_thread.run_sync(self._store, keys)
+            for hash in missing.intersection(stored):
+                logger.info("this voter has received the CA key", extra={"peer": session.node_id})
+                target = f"authority:{hash[:16]}"
+                await self._security.record("authority.receive", target, source=session.node_id)
+            missing -= set(stored)
+            if not missing:
+                break
+        return not missing
+
+    def _store(self, keys: list[bytes]) -> list[str]:
+        authority = self._security.issuer().authority
+        assert isinstance(authority, AuthorityCopy)
+        return authority.receive(keys)
+
+    async def _delete_keys(self) -> bool:
+        """Only once this node's own etcd agrees, and never the last copy: the CA would be lost."""
+        if self._service.voter.seating is not None:
+            return False
+        issuing = self._certificates.authority_hashes()[0]
+        voters = [node for node in self._issuers if self._service.is_voter(node)]
+        answers = await holders.survey(await holders.reach(self._network, voters))
+        if not any(answer is not None and issuing in answer.keys for answer in answers.values()):
+            return False
+        await trio.to_thread.run_sync(key_files.remove_copies, self._service.directory)
+        logger.info("this node no longer votes, and has deleted its copy of the CA key")
+        await self._security.record("authority.delete_copy", f"authority:{issuing[:16]}")
+        return True
+
+    def _is_marked_as_holder(self) -> bool:
+        own = inspection.load_certificates(self._certificates.material.trusted[1], "node.pem")[0]
+        return inspection.holds_authority(own)
+
+    def _renew_authority(self) -> None:
+        """The CA's own certificate. Later than the first node would renew it, in case that still runs."""
+        issuer, joined = self._security.issuer(), self._certificates.joined
+        assert joined is not None
+        window = min(joined.renew_before, issuer.settings.ca_days * 86400.0 / 3) / 2
+        issuer.authority.ensure(
+            issuer.node_id, issuer.now(), window, issuer.settings.clock_tolerance
+        )

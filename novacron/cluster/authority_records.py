@@ -1,0 +1,411 @@
+"""Join tokens, issued certificates and revocations as collections that the voters share.
+
+Each holder of the CA key merges them into its files, and publishes what only its files have. Nothing
+is shared while the state is in one node's file, or in an external etcd, where any node could write
+these records.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import trio
+
+from novacron import documents
+from novacron.cluster import authority_holders as holders
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.errors import AuthorityUnreachableError, TrustMessageError
+from novacron.cluster.messages import ISSUED, IssuedRecord, pack, unpack
+from novacron.cluster.state.errors import StateError
+from novacron.errors import NetworkError, NovaCronError
+from novacron.network import Network
+from novacron.record import Record
+from novacron.security import Security
+from novacron.security.errors import NotAuthorityError
+from novacron.security.pki import inspection
+from novacron.security.pki.join_tokens import JoinToken, id_of
+from novacron.security.pki.ledger import Issued, key_holders
+from novacron.security.pki.record_merge import (
+    AuthorityRecords,
+    merge_certificate,
+    merge_into_files,
+    merge_ledger,
+)
+from novacron.security.pki.revocations import Revoked
+from novacron.security.pki.rotation_status import NodeReport
+from novacron.security.storage import read_record
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.service import Service
+
+logger = logging.getLogger("novacron.trust")
+
+POLL_SECONDS: Final = 1.0
+"""Between looks at the files, which the commands change beside the node."""
+RETRY_SECONDS: Final = 3.0
+QUORUM_SECONDS: Final = 5.0
+"""How long a caller waits for the shared state before it goes on without."""
+
+
+class JoinTokenRecord(SharedRecord):
+    """See :class:`JoinToken`."""
+
+    id: str
+    name: str
+    hash: str
+    """SHA-256 of the secret, hexadecimal."""
+    created: float
+    expires: float
+    node_id: str | None
+    revoked: float | None
+    used: float | None
+    used_by: str
+    used_key: str
+    node_name: str
+
+
+class CertificateRecord(SharedRecord):
+    """See :class:`Issued`."""
+
+    serial: str
+    node_id: str
+    key: str
+    names: tuple[str, ...]
+    issued: float
+    not_after: float
+    certificate: str
+    token: str | None
+    revoked: float | None
+    reason: str
+    authority: str
+    node_name: str
+    holder: bool
+    node_revoked: bool
+
+
+class RevocationRecord(SharedRecord):
+    at: float
+    reason: str
+
+
+class RotationReportRecord(SharedRecord):
+    """See :class:`NodeReport`."""
+
+    number: int
+    issuer: str
+    at: float
+
+
+JOIN_TOKENS: Final = Collection("join-tokens", JoinTokenRecord, voters_only=True)
+CERTIFICATES: Final = Collection("certificates", CertificateRecord, voters_only=True)
+REVOCATIONS: Final = Collection("revocations", RevocationRecord, voters_only=True)
+ROTATION_REPORTS: Final = Collection("rotation-reports", RotationReportRecord, voters_only=True)
+_ALL: Final[tuple[Collection[Any], ...]] = (
+    JOIN_TOKENS,
+    CERTIFICATES,
+    REVOCATIONS,
+    ROTATION_REPORTS,
+)
+
+S = TypeVar("S", bound=SharedRecord)
+R = TypeVar("R", bound=Record)
+
+
+def _local(kind: type[R], record: SharedRecord) -> R:
+    fields = record.model_dump()
+    if kind is JoinToken:
+        fields["hash"] = bytes.fromhex(fields["hash"])
+    return kind._read(fields)
+
+
+def _shared(kind: type[S], local: Record, old: S | None) -> S:
+    """*local* as a record of a collection, with the fields that a newer release has put in *old*."""
+    fields = local._asdict()
+    if isinstance(local, JoinToken):
+        fields["hash"] = local.hash.hex()
+        del fields["published"]
+    return kind.model_validate({**(old.model_dump() if old is not None else {}), **fields})
+
+
+class RecordExchange:
+    """*issuers*: the peers that last said that they hold the CA key."""
+
+    def __init__(
+        self, security: Security, network: Network, service: Service, issuers: set[str]
+    ) -> None:
+        self._security = security
+        self._certificates = security.certificates
+        self._network = network
+        self._service = service
+        self._issuers = issuers
+        self._woken = trio.Event()
+        self._merging = trio.Lock()
+        self.failure = ""
+        """Why this node's files and the shared state are not merged, unless for lack of a quorum."""
+
+    async def run(self) -> None:
+        seen: object = None
+        collections = self._service.collections
+        collections.subscribe_reload(self._wake)
+        for collection in _ALL:
+            collections.subscribe(collection, self._wake)
+        try:
+            while True:
+                situation = self._situation()
+                if situation is not None and (self._woken.is_set() or situation != seen):
+                    seen, self._woken = situation, trio.Event()
+                    if not await self._try(self.publish):
+                        seen = None
+                        await trio.sleep(RETRY_SECONDS)
+                elif situation is None:
+                    seen, self._woken, self.failure = None, trio.Event(), ""
+                with trio.move_on_after(POLL_SECONDS):
+                    await self._woken.wait()
+        finally:
+            collections.unsubscribe(self._wake)
+
+    def _wake(self, key: str = "") -> None:
+        self._woken.set()
+
+    def _situation(self) -> object:
+        """Changes whenever there may be something to publish; None while this node shares nothing."""
+        if not self._shares():
+            return None
+        pki = self._service.directory.pki
+        files = (self._security.join_tokens.path, pki / "issued.json", pki / "rotation.json")
+        return (
+            self._service.collections.is_voter(),
+            self._certificates.material.digest,
+            self._certificates.revocations.current.number,
+            *map(documents.stamp, files),
+        )
+
+    def _shares(self) -> bool:
+        keepers = self._service.keepers.current
+        return (
+            not self._service.outside
+            and keepers is not None
+            # After `cluster recover` or a restore, the records are in one node's file.
+            and (keepers.engine == "etcd" or bool(self._service.collections.view(CERTIFICATES)))
+            and self._certificates.holds_authority_key
+        )
+
+    async def _try(self, work: Callable[[], Any]) -> bool:
+        try:
+            await work()
+        except (StateError, NetworkError) as exc:
+            logger.debug("the records of the CA are not shared yet: %s", exc)
+            return False
+        except Exception as exc:
+            failure = f"cannot share join tokens and certificates with the voters: {exc}"
+            if failure != self.failure:
+                logger.warning(failure, exc_info=not isinstance(exc, NovaCronError))
+            self.failure = failure
+            return False
+        self.failure = ""
+        return True
+
+    async def try_publish(self) -> bool:
+        """Whether :meth:`publish` has succeeded in time. If not, it goes on in the background."""
+        with trio.move_on_after(QUORUM_SECONDS):
+            return await self._try(self.publish)
+        return False
+
+    # --- From the shared state into the files ------------------------------------------------------
+
+    async def merge(self) -> AuthorityRecords | None:
+        """Merge this node's copy of the collections into its files; None if it shares nothing."""
+        if not self._shares():
+            return None
+        collections = self._service.collections
+        async with self._merging:
+            views = [dict(collections.view(collection)) for collection in _ALL]
+            return await trio.to_thread.run_sync(self._merge, views, collections.is_voter())
+
+    def _merge(self, views: list[dict[str, Any]], votes: bool) -> AuthorityRecords:
+        kinds: tuple[Any, ...] = (JoinToken, Issued, Revoked, NodeReport)
+        shared = AuthorityRecords(
+            *(
+                {key: _local(kind, record) for key, record in view.items()}
+                for kind, view in zip(kinds, views, strict=True)
+            )
+        )
+        if not votes:
+            # This copy is a peer's word, which must not admit a host or have a certificate revoked.
+            listed = self._certificates.revocations.current.entries
+            certificates = {
+                serial: entry._replace(node_revoked=False)
+                for serial, entry in shared.certificates.items()
+                if entry.revoked is None or serial in listed
+            }
+            shared = AuthorityRecords(certificates=certificates, reports=shared.reports)
+        return merge_into_files(self._security.issuer(), shared)
+
+    async def fetch_token(self, secret: str) -> None:
+        id = id_of(secret)
+        if id is None or not self._shares() or self._security.join_tokens.find(id):
+            return
+
+        async def fetch() -> None:
+            record, _ = await self._service.collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
+            if record is not None:
+                await self.merge()
+
+        await self._try(fetch)
+
+    async def claim_token(self, id: str, node_id: str, key: str) -> None:
+        """Use the token up for *key* in the whole cluster, and note that in this node's file.
+
+        Raises:
+          JoinTokenError: it was used, was revoked or has expired.
+          AuthorityUnreachableError: there is no quorum.
+        """
+        tokens = self._security.join_tokens
+        known = tokens.find(id)
+        if known is None or self._service.outside or not self._service.collections.is_voter():
+            return
+
+        def claim(old: JoinTokenRecord | None) -> JoinTokenRecord:
+            token = known if old is None else _local(JoinToken, old).merged(known)
+            return _shared(JoinTokenRecord, tokens.claimed(token, node_id, key), old)
+
+        try:
+            record = await self._service.collections.update(
+                JOIN_TOKENS, id, claim, within=QUORUM_SECONDS
+            )
+        except StateError as exc:
+            raise AuthorityUnreachableError(
+                "cannot use the join token now",
+                why="every voter accepts it, and without a quorum this one cannot tell whether it "
+                "was used",
+                remedy="try again with a quorum, or make a new token on this node",
+            ) from exc
+        assert record is not None
+        await trio.to_thread.run_sync(tokens.merge_blocking, [_local(JoinToken, record)])
+
+    # --- From the files into the shared state ------------------------------------------------------
+
+    async def publish(self, *, tokens: bool = True) -> None:
+        """Merge in both directions. Raises StateError without a quorum."""
+        local = await self.merge()
+        if local is None:
+            return
+        collections = self._service.collections
+        if not collections.is_voter():
+            await self._hand_to_voter(collections, local.certificates)
+            return
+        issuing = self._certificates.authority_hashes()[0]
+
+        def newer_report(known: NodeReport | None, own: NodeReport) -> NodeReport:
+            return own if known is None or own.supersedes(known, issuing) else known
+
+        put = partial(self._put_all, collections)
+        await put(CERTIFICATES, CertificateRecord, local.certificates, merge_certificate)
+        await put(REVOCATIONS, RevocationRecord, local.revocations, lambda known, own: known or own)
+        await put(ROTATION_REPORTS, RotationReportRecord, local.reports, newer_report)
+        await self._prune(collections, local)
+        # A published token needs a quorum to be used: no gain while no other node could accept it.
+        others = key_holders(list(local.certificates.values()), self._security.now())
+        if tokens and others - {self._certificates.material.node_id}:
+            await self._put_tokens(collections, local.tokens)
+
+    async def _put_all(
+        self,
+        collections: Collections,
+        collection: Collection[S],
+        kind: type[S],
+        records: Mapping[str, R],
+        merge: Callable[[R | None, R], R],
+    ) -> None:
+        def change(own: R, old: S | None) -> S:
+            return _shared(kind, merge(None if old is None else _local(type(own), old), own), old)
+
+        for key, own in records.items():
+            await trio.lowlevel.checkpoint()
+            known = collections.view(collection).get(key)
+            if change(own, known) != known:
+                await collections.update(collection, key, partial(change, own))
+
+    async def _put_tokens(self, collections: Collections, tokens: Mapping[str, JoinToken]) -> None:
+        files, changed = self._security.join_tokens, {}
+        for id, token in tokens.items():
+            if not token.published:
+                # Proves a quorum. Without one the token stays this node's, which can use it alone.
+                await collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
+                await trio.to_thread.run_sync(files.begin_publishing_blocking, id)
+            # It may have been used here meanwhile.
+            changed[id] = files.find(id) or token
+        await self._put_all(
+            collections,
+            JOIN_TOKENS,
+            JoinTokenRecord,
+            changed,
+            lambda known, own: own if known is None else known.merged(own),
+        )
+
+    async def _prune(self, collections: Collections, local: AuthorityRecords) -> None:
+        """Delete the records that have long expired. A merge leaves out no others, but the views may
+        have grown since, so the dates are checked here."""
+        horizon = self._security.now() - 31 * 86400.0
+        certificates = collections.view(CERTIFICATES)
+        expired = [serial for serial, one in certificates.items() if one.not_after < horizon]
+        keys: list[tuple[Collection[Any], str]] = [(CERTIFICATES, serial) for serial in expired]
+        keys += [
+            (JOIN_TOKENS, id)
+            for id, token in collections.view(JOIN_TOKENS).items()
+            if token.expires < horizon
+        ]
+        keys += [
+            (REVOCATIONS, serial)
+            for serial, one in collections.view(REVOCATIONS).items()
+            if serial not in local.revocations and one.at < horizon
+        ]
+        for collection, key in keys:
+            await collections.commit([], [collection.delete(key)])
+
+    # --- A first node that does not vote -----------------------------------------------------------
+
+    async def _hand_to_voter(self, collections: Collections, entries: Mapping[str, Issued]) -> None:
+        """It still issues, and the voters must be able to revoke that."""
+        view = collections.view(CERTIFICATES)
+        unknown = [
+            entry
+            for serial, entry in entries.items()
+            if serial not in view or (entry.node_revoked and not view[serial].node_revoked)
+        ]
+        if not unknown or not self._issuers:
+            return
+        voters = await holders.reach(
+            self._network, filter(self._service.is_voter, list(self._issuers))
+        )
+        if not voters:
+            raise AuthorityUnreachableError("no voter with the CA key is reachable")
+        for entry in unknown:
+            body = await trio.to_thread.run_sync(self._sign_entry, entry)
+            await voters[0].request(ISSUED, body, within=QUORUM_SECONDS)
+
+    def _sign_entry(self, entry: Issued) -> bytes:
+        authority = self._security.issuer().authority
+        message = IssuedRecord(json.dumps(entry._asdict()).encode(), b"")
+        proof = inspection.sign(authority.key_of(authority.hashes()[0]), message.signed_text())
+        return pack(message._replace(proof=proof))
+
+    async def take_issued(self, body: bytes) -> bytes:
+        """Handles ``trust.issued``."""
+        if not self._certificates.holds_authority_key:
+            raise NotAuthorityError("this node does not hold the CA key")
+        await trio.to_thread.run_sync(self._take_entry, unpack(IssuedRecord, body))
+        self._wake()
+        return b""
+
+    def _take_entry(self, message: IssuedRecord) -> None:
+        issuer = self._security.issuer()
+        root = issuer.authority.certificate()
+        if not inspection.has_signed(root, message.signed_text(), message.proof):
+            raise TrustMessageError("refusing a ledger entry that the CA key has not signed")
+        merge_ledger(issuer, [read_record(Issued, json.loads(message.entry))])

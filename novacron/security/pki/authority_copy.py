@@ -1,0 +1,86 @@
+"""A voter's copy of the CA key: ``pki/voter-ca-<hash>.key``, sealed by that voter's own keyring.
+
+It never has the name ``pki/ca.key``: a node that lost ``joined.json`` would then take itself for the
+first node of the cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from novacron.data_directory import DataDirectory
+from novacron.durable import remove_durably
+from novacron.security.errors import CertificateError, NotAuthorityError
+from novacron.security.keys.keyring import Keyring
+from novacron.security.pki import key_files
+from novacron.security.pki.authority import Authority
+from novacron.security.pki.inspection import FAULTS, key_hash
+from novacron.security.storage import disk_errors, held, write_file
+
+
+class AuthorityCopy(Authority):
+    """The authority on a node that has joined. Every method blocks."""
+
+    def __init__(self, directory: DataDirectory, keyring: Keyring, days: int) -> None:
+        super().__init__(directory, keyring, days)
+        self._directory = directory
+
+    def successor_path(self, hash: str) -> Path:
+        return key_files.copy_path(self._directory, hash)
+
+    def successors(self) -> Iterator[Path]:
+        issuing = self.successor_path(self.hashes()[0])
+        return (path for path in key_files.copies(self._directory) if path != issuing)
+
+    def has_former_key(self, former: str) -> bool:
+        return self.successor_path(former).exists()
+
+    def destroy_former_key(self) -> None:
+        key_files.remove_copies(self._directory, keep=self.hashes())
+
+    def key_of(self, hash: str) -> ec.EllipticCurvePrivateKey:
+        if not self.successor_path(hash).exists():
+            raise NotAuthorityError(
+                f"this node has no copy of the CA key {hash[:16]}…",
+                why="only voters receive it, within seconds",
+                remedy="run this on a node that `novacron cluster status` lists with the CA key",
+            )
+        return super().key_of(hash)
+
+    def receive(self, keys: Iterable[bytes]) -> list[str]:
+        """Store those of *keys* (DER) that belong to a trusted authority; returns their hashes.
+
+        Raises:
+          CertificateError: one is no private key.
+          StorageFailedError: the disk refuses.
+        """
+        stored = []
+        with held(self.lock_path):
+            for der in keys:
+                try:
+                    key = serialization.load_der_private_key(der, None)
+                except FAULTS:
+                    raise CertificateError("refusing a CA key", why="it is damaged") from None
+                hash = key_hash(key.public_key())
+                if isinstance(key, ec.EllipticCurvePrivateKey) and hash in self.hashes():
+                    self.write_key(self.successor_path(hash), key)
+                    stored.append(hash)
+        return stored
+
+
+def demote_to_copies(own: Authority, directory: DataDirectory, joined_document: bytes) -> None:
+    """Make the first node an ordinary member, whose keys are copies like those of any voter.
+
+    Writing ``joined.json`` is the step: before it the copies are unused, after it the originals.
+    """
+    with held(own.lock_path):
+        for hash in own.hashes():
+            own.write_key(key_files.copy_path(directory, hash), own.key_of(hash))
+        write_file(directory.pki / "joined.json", joined_document)
+        for path in (own.key_path, *own.successors()):
+            with disk_errors("remove", path):
+                remove_durably(path)

@@ -1,0 +1,27 @@
+"""The files with a voter's copies of the CA key. Imports no X.509, so that any node may look."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from novacron.data_directory import DataDirectory
+from novacron.durable import remove_durably
+from novacron.security.storage import disk_errors
+
+
+def copy_path(directory: DataDirectory, hash: str) -> Path:
+    return directory.pki / f"voter-ca-{hash[:16]}.key"
+
+
+def copies(directory: DataDirectory) -> list[Path]:
+    return sorted(directory.pki.glob("voter-ca-*.key"))
+
+
+def remove_copies(directory: DataDirectory, *, keep: Iterable[str] = ()) -> None:
+    """Delete all copies but those of the authorities *keep*. Raises StorageFailedError."""
+    kept = {copy_path(directory, hash) for hash in keep}
+    for path in copies(directory):
+        if path not in kept:
+            with disk_errors("remove", path):
+                remove_durably(path)

@@ -1,0 +1,105 @@
+"""Merging the records of several holders of the CA key into this node's files.
+
+Each holder works on its own files, so that the commands work without a running node or a quorum. A
+record only moves forward (used, revoked), so holders agree in whatever order they hear of changes.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+
+from novacron.record import Record
+from novacron.security.pki.issuer import Issuer
+from novacron.security.pki.join_tokens import JoinToken
+from novacron.security.pki.ledger import KEEP_EXPIRED, Issued
+from novacron.security.pki.revocations import RevocationList, Revoked
+from novacron.security.pki.rotation_status import NodeReport, RotationStatus
+from novacron.security.pki.trust_bundle import SETTLED
+
+
+class AuthorityRecords(Record):
+    tokens: Mapping[str, JoinToken] = {}
+    """By id."""
+    certificates: Mapping[str, Issued] = {}
+    """By serial."""
+    revocations: Mapping[str, Revoked] = {}
+    """By serial."""
+    reports: Mapping[str, NodeReport] = {}
+    """By node id; only during a rotation."""
+
+
+def merge_certificate(known: Issued | None, other: Issued) -> Issued:
+    if known is None:
+        return other
+    revoked = min(
+        (each for each in (known, other) if each.revoked is not None),
+        key=lambda each: (each.revoked, each.reason),
+        default=known,
+    )
+    return known._replace(
+        revoked=revoked.revoked,
+        reason=revoked.reason,
+        node_revoked=known.node_revoked or other.node_revoked,
+    )
+
+
+def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
+    """Add *others* and this node's own certificate to the ledger; returns its entries. Blocks."""
+    now = issuer.now()
+    with issuer.ledger.changing() as before:
+        merged = {entry.serial: entry for entry in before}
+        for entry in others:
+            merged[entry.serial] = merge_certificate(merged.get(entry.serial), entry)
+        # The first node issues its own outside the ledger, and the others must be able to revoke it.
+        own = issuer.own_entry()
+        merged.setdefault(own.serial, own)
+        entries = sorted(
+            (entry for entry in merged.values() if entry.not_after > now - KEEP_EXPIRED),
+            key=lambda entry: entry.issued,
+        )
+        entries = _revoke_late_renewals(entries, now)
+        if entries != before:
+            issuer.ledger.write(entries)
+        return entries
+
+
+def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]:
+    """One holder may renew a node's certificate while another revokes the node. Only a join brings a
+    revoked node back."""
+    revocations: dict[str, Issued] = {}
+    joined: defaultdict[str, float] = defaultdict(float)
+    for entry in entries:
+        if entry.node_revoked:
+            revocations[entry.node_id] = entry
+        elif entry.token is not None:
+            joined[entry.node_id] = entry.issued
+    return [
+        entry._replace(revoked=now, reason=last.reason, node_revoked=True)
+        if entry.live(now)
+        and (last := revocations.get(entry.node_id)) is not None
+        and joined[entry.node_id] <= last.issued
+        else entry
+        for entry in entries
+    ]
+
+
+def merge_into_files(issuer: Issuer, others: AuthorityRecords) -> AuthorityRecords:
+    """Merge *others* into this node's files; returns all current records. Blocks."""
+    entries = merge_ledger(issuer, others.certificates.values())
+    issuer.take_back(RevocationList(0, others.revocations, b""))
+    tokens = issuer.tokens.merge_blocking(others.tokens.values())
+    reports: dict[str, NodeReport] = {}
+    bundle = issuer.authority.bundle()
+    if bundle is not None and bundle.stage != SETTLED:
+        status, issuing = RotationStatus(issuer.directory), issuer.authority.hashes()[0]
+        for node_id, report in others.reports.items():
+            status.note(node_id, report, issuing)
+        if not issuer.has_joined:
+            own = issuer.own_entry()
+            status.note(
+                own.node_id, NodeReport(bundle.number, own.authority, issuer.now()), issuing
+            )
+        reports = status.read()
+    certificates = {entry.serial: entry for entry in entries}
+    return AuthorityRecords(tokens, certificates, issuer.listed(entries), reports)
