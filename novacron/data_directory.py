@@ -29,6 +29,11 @@ class DataDirectory(Record):
         return self.root / "members.json"
 
     @property
+    def cluster_settings(self) -> Path:
+        """What ``novacron cluster init`` or ``cluster join`` has configured."""
+        return self.root / "cluster-settings.json"
+
+    @property
     def boot(self) -> Path:
         """Checkpoints, the undo journal, reports, the last known good configuration."""
         return self.root / "boot"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from novacron.errors import (
+    ConfigError,
     ConflictError,
     DeniedError,
     InvalidError,
@@ -50,6 +51,12 @@ class LivedNodeError(SecurityError, ConflictError):
     """The node has an id, an authority or a cluster that the command would make it lose."""
 
     code: ClassVar[str] = "trust.lived"
+
+
+class HostSettingsError(ConfigError, ConflictError):
+    """The host or its configuration stands against the settings that a cluster needs."""
+
+    code: ClassVar[str] = "config.cluster_settings"
 
 
 class TrustMessageError(SecurityError, RemoteProtocolError):

@@ -95,7 +95,7 @@ def join(
     with prepared(directory, "novacron join"):
         had_authority = (directory.pki / "ca.key").exists()
         join_journal.finish(directory)
-        done = _already(directory, token, now())
+        done = earlier_outcome(directory, token, now())
         if done is not None:
             return done._replace(set_aside=had_authority)
         _check_no_dependents(directory, force, now())
@@ -120,7 +120,7 @@ def join(
         granted = _granted(asked, answer, authority, address, more, now())
         join_journal.write_granted(directory, granted)
         join_journal.finish(directory)
-        done = _already(directory, token, now())
+        done = earlier_outcome(directory, token, now())
         assert done is not None
         notes = answer.get("notes")
         return done._replace(
@@ -130,7 +130,7 @@ def join(
         )
 
 
-def _already(directory: DataDirectory, token: JoinTokenText, now: float) -> Outcome | None:
+def earlier_outcome(directory: DataDirectory, token: JoinTokenText, now: float) -> Outcome | None:
     """The outcome of an earlier join with *token*, if its certificate is still valid."""
     joined = read_joined(directory)
     if joined is None or (joined.token, joined.authority) != (token.id, token.authority):

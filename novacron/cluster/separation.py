@@ -34,7 +34,7 @@ def separate(
     directory: DataDirectory, settings: Settings, *, now: Callable[[], float] = time.time
 ) -> Separated:
     """Give the node of *directory* an id of its own, and set aside what is the original's alone: its
-    certificates, and the transfers that it goes on with. Blocks.
+    certificates, its name and address in the cluster, and the transfers that it goes on with. Blocks.
 
     Cut short anywhere, the node does not boot, or boots as it was; the same again finishes it.
 
@@ -67,7 +67,7 @@ def separate(
             if path.exists():
                 remove_durably(path)
             set_aside = []
-            for path in (directory.pki, directory.root / "dwcp"):
+            for path in (directory.pki, directory.root / "dwcp", directory.cluster_settings):
                 if path.exists():
                     set_aside.append(str(directory.quarantine(path)))
         except OSError as exc:

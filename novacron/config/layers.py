@@ -1,6 +1,6 @@
 """The layers a configuration is put together from, each as entries by key.
 
-Lowest first: defaults, the profile of the network mode, files in the order given, environment
+Lowest first: defaults, the profile of the network mode, the cluster settings, files in the order given, environment
 variables, the command line. A layer only knows names; whether values are right is validated later,
 in the same words for every layer.
 """

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from novacron import rights
+from novacron.config import cluster_settings
 from novacron.config.loaded import Inputs, LoadedConfiguration, as_plain, digest_of
 from novacron.config.provenance import Override
 from novacron.config.schema import Settings
@@ -18,11 +19,14 @@ def load(
     files: Sequence[str | os.PathLike[str]] = (),
     overrides: Mapping[str, Any] | Iterable[Override] = (),
     environ: Mapping[str, str] | None = None,
+    *,
+    with_cluster_settings: bool = True,
 ) -> LoadedConfiguration:
     """Put a configuration together and validate it.
 
     Precedence, highest first: *overrides* (command line), *environ* (``os.environ`` when None),
-    *files* (a later one wins over an earlier one), the profile of ``dwcp.mode``, defaults.
+    *files* (a later one wins over an earlier one), the cluster settings in the data directory, the
+    profile of ``dwcp.mode``, defaults.
 
     Raises:
       ConfigInvalidError: names every problem of every layer.
@@ -32,7 +36,8 @@ def load(
         environ = os.environ
     overrides = dict(overrides) if isinstance(overrides, Mapping) else tuple(overrides)
     relevant = {name: text for name, text in environ.items() if name.startswith("NOVACRON_")}
-    if not files and not overrides and not relevant:
+    given = files or overrides or relevant
+    if not given and not (with_cluster_settings and _cluster_settings_in(None)):
         # The common boot: nothing to read, nothing to validate (a test validates the defaults).
         settings = Settings.model_construct()
         return LoadedConfiguration(settings, digest_of(settings))
@@ -47,9 +52,23 @@ def load(
             digests.append(layers.add_file(path))
     layers.add_environment(relevant)
     layers.add_overrides(overrides)
+    data_dir = layers.merged({}).get(("system", "data_dir"))
+    if with_cluster_settings and (found := _cluster_settings_in(data_dir and data_dir.value)):
+        cluster_settings.add_below(layers, found)
     return validated(layers, layers.profile())._replace(
         files=paths, file_digests=tuple(digests), inputs=Inputs(overrides, relevant)
     )
+
+
+def _cluster_settings_in(data_dir: object) -> Path | None:
+    """The file of cluster settings, if there is one. *data_dir* is not validated yet."""
+    if not isinstance(data_dir, str | os.PathLike | None):
+        return None
+    try:
+        path = _data_directory(data_dir).cluster_settings
+        return path if cluster_settings.exists(path) else None
+    except (ValueError, RuntimeError):
+        return None  # No path at all, which the validation reports.
 
 
 def restore(
@@ -94,9 +113,13 @@ def _changed(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, 
 
 def data_directory_for(settings: Settings) -> DataDirectory:
     """The data directory that ``system.data_dir`` names, or the one for this user."""
+    return _data_directory(settings.system.data_dir)
+
+
+def _data_directory(given: str | os.PathLike[str] | None) -> DataDirectory:
     # No shell expands the ~ of a file or of `--set system.data_dir=~/node`; a directory of that
     # name below the working directory is nothing anybody wants.
-    root = Path(settings.system.data_dir or default_data_dir()).expanduser()
+    root = Path(given or default_data_dir()).expanduser()
     return DataDirectory(root.absolute())
 
 

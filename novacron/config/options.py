@@ -31,7 +31,8 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
     """Give *parser* ``--config``, ``--set`` and the shorthands for the most common keys."""
     group = parser.add_argument_group(
         "configuration",
-        "Precedence: these options, NOVACRON_ variables, files, the profile of dwcp.mode, defaults.",
+        "Precedence: these options, NOVACRON_ variables, files, the settings of `cluster init` or "
+        "`cluster join`, the profile of dwcp.mode, defaults.",
     )
     group.add_argument(
         "-c",
@@ -76,7 +77,10 @@ def overrides_from(args: argparse.Namespace) -> tuple[Override, ...]:
 
 
 def load_from(
-    args: argparse.Namespace, environ: Mapping[str, str] | None = None
+    args: argparse.Namespace,
+    environ: Mapping[str, str] | None = None,
+    *,
+    with_cluster_settings: bool = True,
 ) -> LoadedConfiguration:
     """Load what *args*, parsed with :func:`add_configuration_options`, ask for; where they name no
     file, the one of ``NOVACRON_CONFIG``, of this user or of the system.
@@ -85,7 +89,8 @@ def load_from(
       ConfigInvalidError, ConfigUnreadableError: as :func:`novacron.config.load`.
     """
     environ = os.environ if environ is None else environ
-    return load(named_files(args, environ) or usual_file(os.F_OK), overrides_from(args), environ)
+    files = named_files(args, environ) or usual_file(os.F_OK)
+    return load(files, overrides_from(args), environ, with_cluster_settings=with_cluster_settings)
 
 
 def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
@@ -158,7 +163,10 @@ def find_data_directory(args: argparse.Namespace, environ: Mapping[str, str]) ->
     variables = ("NOVACRON_SYSTEM__DATA_DIR", "NOVACRON_DATA_DIR")
     given += [environ[name] for name in variables if environ.get(name)]
     try:
-        loaded = load((), {"system.data_dir": given[0]}, {}) if given else load_from(args, environ)
+        if given:
+            loaded = load((), {"system.data_dir": given[0]}, {}, with_cluster_settings=False)
+        else:
+            loaded = load_from(args, environ, with_cluster_settings=False)
         return data_directory_for(loaded.settings).root
     except ConfigError:
         files = named_files(args, environ) or usual_file(os.F_OK)

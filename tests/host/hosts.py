@@ -225,6 +225,12 @@ class Host(Shell):
             settings.setdefault(name, {}).update(keys)
         file.write_text(yaml.safe_dump(settings))
 
+    def prepare_for_failover(self) -> None:
+        """Install etcd, and configure the shared pool for the node's next start."""
+        self.follow("Fail-over")
+        self.run(f"sudo chown novacron: {SHARED_POOL}")
+        self.configure(vm={"pools": {"team": SHARED_POOL}, "shared_pools": ["team"]})
+
     def journal(self) -> str:
         units = ("--unit=novacron*", "--lines=60", "--output=cat", "--no-pager")
         command = ("chroot", self.root, "journalctl", "--directory=/var/log/journal", *units)
@@ -242,6 +248,8 @@ class Site:
     def __init__(self, suite: str, directory: Path, cleanup: ExitStack) -> None:
         self.suite, self.directory, self.cleanup = suite, directory, cleanup
         self.hosts: list[Host] = []
+        self.members: list[Host] = []
+        """The hosts that are in the cluster."""
         self.shared_pool = directory / "team"
         self.shared_pool.mkdir()
         self._prefix = f"nc{uuid.uuid4().hex[:8]}"
@@ -275,11 +283,26 @@ class Site:
         return host
 
     def form_cluster(self) -> None:
-        """Join the hosts as docs/guide/cluster.md says, with a shared pool and etcd."""
-        first, *others = self.hosts
+        """Join the hosts as the installation guide says, with a shared pool and etcd."""
         for host in self.hosts:
-            host.follow("Fail-over")
-            host.run(f"sudo chown novacron: {SHARED_POOL}")
+            host.prepare_for_failover()
+        self.follow("A cluster")
+        self.members = list(self.hosts)
+        self.wait_for_voters()
+
+    def follow(self, heading: str) -> None:
+        """Run a section whose commands name their hosts. Each is given what the one before printed."""
+        hosts, printed = {host.name: host for host in self.hosts}, ""
+        for line in manual.host_commands(heading):
+            command, _, comment = line.partition("# on ")
+            if host := hosts.get(comment.split()[0].strip(":,")):
+                printed = host.run(f"echo {shlex.quote(printed)} | {command}")
+
+    def form_cluster_by_hand(self) -> None:
+        """The same with edited files, as docs/guide/cluster.md says and earlier releases need."""
+        first, *others = self.members = list(self.hosts)
+        for host in self.hosts:
+            host.prepare_for_failover()
             host.configure(
                 api={"listen_address": "0.0.0.0"},
                 network={
@@ -287,7 +310,6 @@ class Site:
                     "advertise_address": f"{host.address}:7401",
                     "seeds": [f"{first.address}:7401"],
                 },
-                vm={"pools": {"team": SHARED_POOL}, "shared_pools": ["team"]},
             )
         first.run("sudo systemctl restart novacron")
         for host in others:
@@ -304,9 +326,9 @@ class Site:
         def serving(host: Host) -> bool:
             done = host.attempt("sudo novacron cluster status --json")
             rows = json.loads(done.stdout or "{}").get("voters", [])
-            return [row["state"] for row in rows] == ["serves"] * len(self.hosts) and (
+            return [row["state"] for row in rows] == ["serves"] * len(self.members) and (
                 len(rows) < 3 or {row["role"] for row in rows} == {"voter"}
             )
 
-        for host in self.hosts:
+        for host in self.members:
             wait_for(lambda host=host: serving(host), f"{host.name} to see all voters")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -9,6 +11,12 @@ import pytest
 from tests.host import guests
 from tests.host.guests import wait_for_counting
 from tests.host.hosts import Host, Site, wait_for
+
+POST = """
+import ssl, sys, urllib.request as web
+request = web.Request(sys.argv[1], b"", {"Authorization": "Bearer " + open("api.token").read()})
+web.urlopen(request, context=ssl.create_default_context(cafile="ca.pem"))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -18,7 +26,7 @@ def hosts(site: Site) -> list[Host]:
     site.form_cluster()
     guests.put_counter_image(site.hosts[0], "counter.qcow2")
     site.hosts[0].novacron("image import counter.qcow2 --pool team")
-    return site.hosts
+    return list(site.hosts)
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +94,63 @@ def test_a_vm_fails_over_when_its_host_loses_power(site: Site, hosts: list[Host]
     assert not lost.qemu_pids()
     heir.novacron("vm stop db --force")
     assert not heir.qemu_pids()
+
+
+def test_the_cluster_outlives_its_first_node(site: Site, hosts: list[Host]) -> None:
+    first, second, third = hosts
+    token = first.novacron("token create laptop --role admin --cluster")
+    (third.home / "api.token").write_text(token)
+    third.put(first.path("/var/lib/novacron/pki/ca.pem"), "ca.pem")
+
+    def remote(host: Host, arguments: str) -> str:
+        """The command line of a client on another host, which has only the token and the CA."""
+        access = f"--address {host.address}:7400 --token-file api.token --ca-file ca.pem"
+        return f"novacron {arguments} {access}"
+
+    create = f"--image counter --memory 64M --pool team --on {first.name}"
+    third.run(remote(first, f"vm create protected {create} --on-node-loss restart"))
+    third.run(remote(first, f"vm create plain {create}"))
+    written = {vm: wait_for_counting(first, vm) for vm in ("protected", "plain")}
+    first.cut_power()
+    site.members.remove(first)
+
+    wait_for(lambda: second.qemu_pids() or third.qemu_pids(), "the fail-over")
+    remove = remote(second, f"node remove {first.name}")
+    wait_for(lambda: third.succeeds(remove), "the survivors to miss the first node")
+
+    new = site.add_host()
+    new.install()
+    new.prepare_for_failover()
+    new.follow("Administrators")
+    guests.put_counter_image(new, "own.qcow2")
+    new.novacron("image import own.qcow2")
+    new.novacron("vm create own --image own --memory 64M")
+    pids = new.qemu_pids()
+
+    def join(token: str) -> str:
+        return f"echo {shlex.quote(token)} | novacron cluster join --token-file -"
+
+    add = remote(second, f"cluster add {new.name}")
+    expired = third.run(f"{add} --ttl 1s; sleep 1")
+    assert "expired" in new.attempt(join(expired)).stderr
+    assert new.json("config explain api.listen_address")["source"] == "default"
+    assert new.state("own") == "running"
+
+    token = third.run(add)
+    new.run(join(token))
+    node = new.main_pid("novacron")
+    new.run(join(token))
+    assert (new.main_pid("novacron"), new.qemu_pids()) == (node, pids)
+    assert "cluster-settings.json" in new.run("novacron config explain network.seeds")
+    site.members.append(new)
+    site.wait_for_voters()
+
+    serial = new.json("certificate show")["serial"]
+    third.run(f"python3 -c {shlex.quote(POST)} https://{new.address}:7400/api/v1/certificate/renew")
+    assert new.json("certificate show")["serial"] != serial
+
+    third.run(remote(second, f"vm recover plain --on {new.name}"))
+    for vm, before in written.items():
+        assert wait_for_counting(second, vm) > before
+    listed = json.loads(third.run(remote(new, "vm list --json")))["vms"]
+    assert {vm["name"] for vm in listed if vm["state"] == "running"} == {*written, "own"}

@@ -71,6 +71,28 @@ def test_two_machines_join_and_one_is_taken_out_again(machines: list[Machine]) -
 
 
 @pytest.mark.slow
+def test_a_node_configures_itself_from_the_token_of_cluster_add(
+    machines: list[Machine], tmp_path: Path
+) -> None:
+    one, two, _ = machines
+    two.settings = {}
+    token = tmp_path / "two.token"
+    token.write_text(one.run("cluster", "add", "second"))
+    join = ("cluster", "join", "--token-file", str(token))
+    assert "novacron boot" in two.run(*join)
+    two.start()
+    wait_until(lambda: two.peers() == {one.id: "open"}, every=0.2)
+    [own, _] = two.ask("nodes")["nodes"]
+    assert (own["name"], own["address"]) == ("second", two.peer)
+    assert two.json(*join)["node_id"] == two.id
+
+    token.write_text(one.run("cluster", "add", "third"))
+    assert "novacron stop" in two.run(*join, fails=1)
+    assert "joined one already" in two.run("cluster", "init", "--address", "127.0.0.1", fails=1)
+    assert two.json("config", "explain", "system.name")["value"] == "second"
+
+
+@pytest.mark.slow
 def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: Path) -> None:
     one, two, three = machines
     token = one.token()

@@ -270,6 +270,10 @@ class JoinTokenRequest(Request):
     ttl: float | None = Field(
         None, ge=1, le=30 * 86400, description="Seconds it is valid; null for 600."
     )
+    with_addresses: bool = Field(
+        False,
+        description="Add node_name and the voters' addresses to the token, for `novacron cluster join`.",
+    )
 
 
 class RevocationRequest(Request):

@@ -69,9 +69,18 @@ class Trust(Group):
     ) -> JsonObject:
         """Create a token with which one host joins the cluster. Ask a node that holds the CA key: a
         voter, or the first node. The token is in this answer and nowhere else."""
-        admission = await self._admission()
-        created = await admission.create_token(request.node_name or "", request.ttl)
+        from novacron.api.operations.voter_addresses import other_voters, own_addresses
+        from novacron.cluster.addressed_token import encode
+
+        admission, name = await self._admission(), request.node_name or ""
+        own = own_addresses(self._services) if request.with_addresses else None
+        created = await admission.create_token(name, request.ttl)
         caller.target = f"token:{created.id}"
+        if own is not None:
+            voters = [own, *await other_voters(self._services, own)]
+            admitting = [each.api for each in (voters if created.any_voter else [own])]
+            token = encode(created.token, name, admitting, [each.peer for each in voters])
+            created = created._replace(token=token)
         expires = documents.to_text(created.expires)
         return {**created._asdict(), "expires": expires, "node_name": request.node_name}
 

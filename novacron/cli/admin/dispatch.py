@@ -22,10 +22,13 @@ from novacron.data_directory import DataDirectory
 _CONFIGURATION_ONLY = ("config", "hde show")
 """Commands that anybody may run who can read the configuration."""
 
+_SHOW_SETTINGS = ("config show", "config explain")
+"""They include the cluster settings for a caller who can reach the data directory."""
+
 _NAME_PATHS_TO_NODE = ("send", "receive", "ml train", "support bundle")
 """Commands that ask a node, and use its data directory as well if it is this host's."""
 
-_BEFORE_FIRST_START = ("join", "pki init", "keys init")
+_BEFORE_FIRST_START = ("join", "cluster init", "cluster join", "pki init", "keys init")
 
 
 def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[], int]) -> int:
@@ -39,7 +42,7 @@ def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[]
     root = find_data_directory(args, os.environ)
     if is_root:
         return _run_as_root(args, root, command)
-    if needs_service(root) and uses_data_directory(args):
+    if needs_service(root) and (uses_data_directory(args) or _is_one_of(args, _SHOW_SETTINGS)):
         from novacron.cli.admin import channel
 
         if channel.is_administrator() or not _is_one_of(args, _CONFIGURATION_ONLY):

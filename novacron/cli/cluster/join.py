@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import shlex
 import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 from novacron import installation, rights
 from novacron.address import partition_address
@@ -12,8 +15,15 @@ from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.config.options import add_configuration_options
-from novacron.text import decode
+from novacron.security.errors import JoinTokenError
 
+if TYPE_CHECKING:
+    from novacron.cluster.join import Outcome
+
+T = TypeVar("T")
+
+MOST_TOKEN_BYTES = 16384
+"""Of a file or a paste that is searched for a token."""
 DEFAULT_PORT = 7400
 """The port of the REST interface, unless ``api.port`` there says otherwise."""
 
@@ -81,13 +91,13 @@ def register(subparsers: Subparsers) -> None:
 
 def run(args: argparse.Namespace) -> int:
     from novacron import documents
+    from novacron.cluster.addressed_token import parse_join_token as parse
     from novacron.cluster.join import join
     from novacron.config import data_directory_for
     from novacron.config.options import load_beside_node
     from novacron.security.keys.references import register as hide
-    from novacron.security.pki import join_tokens
 
-    token = join_tokens.parse(args.token or _read_token(args.token_file))
+    token = parse(args.token) if args.token is not None else read_token(args.token_file, parse)
     hide(token.secret)
     settings = load_beside_node(args).settings
     data = data_directory_for(settings)
@@ -108,26 +118,32 @@ def run(args: argparse.Namespace) -> int:
         f"Its certificate {outcome.serial} is valid until {documents.to_text(outcome.not_after)} for "
         f"{', '.join(outcome.names)}; the node renews it by itself while it runs."
     )
-    if outcome.left_out:
-        print(f"Left out, since another node has them: {', '.join(outcome.left_out)}.")
-    for note in outcome.notes:
-        print(cell(note))
     if outcome.set_aside:
         print("The authority it had of its own lies in quarantine/ in the data directory now.")
-    if outcome.clocks_apart is not None:
-        print(
-            f"The clocks of the two machines are {abs(outcome.clocks_apart):.0f} s apart: "
-            "set both (timedatectl set-ntp true)."
-        )
+    for note in notes_of(outcome):
+        print(note)
     if outcome.peer and outcome.peer not in settings.network.seeds:
         print("Next, have it meet the others:")
         print(f"  network.seeds: [{outcome.peer}]")
-    options = "" if installation.is_service_directory(data.root) else _same_configuration(args)
+    options = "" if installation.is_service_directory(data.root) else same_configuration(args)
     print(f"Start it with: {installation.start_command(data.root)}{options}")
     return 0
 
 
-def _same_configuration(args: argparse.Namespace) -> str:
+def notes_of(outcome: Outcome) -> list[str]:
+    """What the operator should look after."""
+    notes = [cell(note) for note in outcome.notes]
+    if outcome.left_out:
+        notes.append(f"Left out, since another node has them: {', '.join(outcome.left_out)}.")
+    if outcome.clocks_apart is not None:
+        notes.append(
+            f"The clocks of the two machines are {abs(outcome.clocks_apart):.0f} s apart: "
+            "set both (timedatectl set-ntp true)."
+        )
+    return notes
+
+
+def same_configuration(args: argparse.Namespace) -> str:
     options = [("--config", file) for file in args.config]
     options += [("--set", f"{each.key}={each.value}") for each in args.settings]
     if args.data_dir:
@@ -149,15 +165,37 @@ def _address(text: str) -> tuple[str, int]:
     return (host, DEFAULT_PORT) if port is None else split_address(address)
 
 
-def _read_token(path: str) -> str:
+def read_token(path: str, parse: Callable[[str], T]) -> T:
+    """The token in the file *path*, or on standard input for ``-``."""
     try:
         if path == "-":
-            return sys.stdin.readline()
+            return _read_pasted(parse)
         with rights.reading(path), open(path, "rb") as file:
-            return decode(file.read(1024))
-    except (OSError, UnicodeDecodeError) as exc:
+            data = file.read(MOST_TOKEN_BYTES)
+    except OSError as exc:
         raise ArgumentError(
             f"cannot read the join token from {path}",
-            why=(exc.strerror if isinstance(exc, OSError) else None) or "it is no text",
-            remedy="name the file that `novacron token create --role node --output FILE` has written",
+            why=exc.strerror or type(exc).__name__,
+            remedy="name the file that holds the token, or - to paste it",
         ) from exc
+    return parse(_as_text(data))
+
+
+def _read_pasted(parse: Callable[[str], T]) -> T:
+    """Read until the token is whole: it may be wrapped, and a terminal sends no end of file."""
+    typed = sys.stdin.isatty()
+    if typed:
+        print("Paste the token and press Enter (an empty line gives up):", file=sys.stderr)
+    data = b""
+    while line := sys.stdin.buffer.readline(MOST_TOKEN_BYTES - len(data)):
+        data += line
+        with contextlib.suppress(JoinTokenError):
+            return parse(_as_text(data))
+        if typed and not line.strip():
+            break
+    return parse(_as_text(data))
+
+
+def _as_text(data: bytes) -> str:
+    """A token is ASCII, and its parser drops all else: so UTF-16 and byte order marks do no harm."""
+    return data.decode("ascii", "ignore")

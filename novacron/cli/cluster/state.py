@@ -10,6 +10,7 @@ from typing import Any
 
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.client import client_for
+from novacron.cli.cluster import setup
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import seconds
 from novacron.cli.output.tables import as_json, cell, table
@@ -22,8 +23,8 @@ def register(subparsers: Subparsers) -> None:
     actions = add_group(
         subparsers,
         "cluster",
-        "the state that the nodes share",
-        "Look at the state that the nodes of the cluster share, and at the nodes that keep it.",
+        "form a cluster, and look at its shared state",
+        "Form a cluster, and look at the state that its nodes share and at its voters.",
         [("novacron cluster status", "who votes, and what a lost node would mean now")],
     )
     add_node_action(
@@ -57,6 +58,7 @@ def register(subparsers: Subparsers) -> None:
         help="your word that none of the lost nodes runs on, cut off from here",
     )
     add_shared_options(actions)
+    setup.register(actions)
 
 
 def recover(args: argparse.Namespace) -> int:

@@ -37,6 +37,7 @@ LINES = {
     "config check": ["", "./own.yaml"],
     "config explain": ["api.port"],
     "join": ["{rest} --token-file ./join.token"],
+    "cluster join": ["--token-file ./join.token"],
     "token create": ["{who} --role viewer --output ./{who}.token"],
     "token rotate": ["{token} --output ./{who}.rotated"],
     "keys init": ["--to file:{data}/{who}.key"],

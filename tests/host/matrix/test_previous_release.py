@@ -45,7 +45,7 @@ def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
     first, second, third = (site.add_host() for _ in range(3))
     with ThreadPoolExecutor() as pool:
         list(pool.map(install_release, site.hosts))
-    site.form_cluster()
+    site.form_cluster_by_hand()
     guests.put_counter_image(first, "counter.qcow2")
     first.novacron("image import counter.qcow2 --pool team")
     survives = "--pool team --on-node-loss restart"

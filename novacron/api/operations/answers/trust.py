@@ -92,7 +92,9 @@ class CreatedJoinToken(Answer):
     """A token with which one host joins."""
 
     id: str
-    token: str = Field(description="The secret, for `novacron join`.")
+    token: str = Field(
+        description="The secret, for `novacron join`; with addresses, also for `novacron cluster join`."
+    )
     authority: str = Field(description="SHA-256 of the CA's public key.")
     expires: str
     node_name: str | None

@@ -1,0 +1,60 @@
+"""Where a new host finds the cluster, for the token of ``novacron cluster add``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from novacron.address import (
+    host_of,
+    is_address,
+    is_loopback,
+    is_wildcard,
+    join_address,
+    split_address,
+)
+from novacron.cluster.errors import HostSettingsError
+from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron.api.component import Services
+
+
+class NodeAddresses(Record):
+    api: str
+    peer: str
+
+
+def own_addresses(services: Services) -> NodeAddresses:
+    """Raises HostSettingsError: no other node could join this one."""
+    settings, bound = services.configuration.loaded.settings, services.node.addresses
+    peer = settings.network.advertise_address or bound.get("peer", "")
+    api = settings.api
+    if api.tls == "off" or (api.tls == "auto" and is_loopback(api.listen_address)):
+        why, key = "its API has no TLS, or listens on loopback only", "api.listen_address"
+    elif not is_address(peer) or is_wildcard(host_of(peer)):
+        why, key = "it does not know at which address others reach it", "network.advertise_address"
+    else:
+        host = host_of(peer) if is_wildcard(api.listen_address) else api.listen_address
+        return NodeAddresses(join_address(host, split_address(bound["rest"])[1]), peer)
+    raise HostSettingsError(
+        "no host can join this node yet",
+        why=why,
+        remedy=f"run `novacron cluster init --address IP` on it first, or set {key} and restart it",
+        key=key,
+    )
+
+
+async def other_voters(services: Services, own: NodeAddresses) -> list[NodeAddresses]:
+    """The connected voters. They are taken to use this node's API port; if one does not, the new host
+    tries the next."""
+    state, network = services.state, services.network
+    if state is None or network is None or not state.available or state.is_standalone:
+        return []
+    service, port = await state.service(), split_address(own.api)[1]
+    return [
+        NodeAddresses(join_address(host_of(row["address"]), port), row["address"])
+        for row in network.nodes()
+        if row["state"] == "connected"
+        and service.is_voter(row["node_id"])
+        and is_address(row["address"])
+    ]

@@ -1,0 +1,333 @@
+"""``novacron cluster init``, ``add`` and ``join``: form a cluster without editing a file."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import signal
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from novacron import installation
+from novacron.address import host_of, is_loopback
+from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.client import client_for
+from novacron.cli.cluster.join import notes_of, read_token, same_configuration
+from novacron.cli.context_file import LOCAL
+from novacron.cli.stored import ArgumentError, Subparsers, add_action, duration, report
+from novacron.config import cluster_settings, data_directory_for
+from novacron.config.loaded import LoadedConfiguration, as_plain
+from novacron.config.options import load_from, running_configuration
+from novacron.errors import ConfigError, NovaCronError
+
+if TYPE_CHECKING:
+    from novacron.cluster.addressed_token import AddressedToken
+    from novacron.cluster.join import Outcome
+
+FIRST_SESSION_SECONDS: Final = 20.0
+_ADVERTISED: Final = "network.advertise_address"
+_FAILED: Final = {"1": "it failed; the message says why, and whether anything was changed"}
+
+
+def register(actions: Subparsers) -> None:
+    parser = add_action(
+        actions,
+        "init",
+        "make this node the first of a cluster",
+        "Have this node listen for other nodes and for remote clients, and restart its service. The\n"
+        "settings go to cluster-settings.json in the data directory; your configuration wins over\n"
+        "them. VMs keep running, and repeating the command is harmless.",
+        [("novacron cluster init --address 192.0.2.10", "on the first host")],
+        _FAILED,
+    )
+    parser.add_argument("--address", metavar="IP", help="where the other hosts reach this one")
+    parser.set_defaults(run=init)
+
+    parser = add_node_action(
+        actions,
+        "add",
+        add,
+        "print the token with which a host joins",
+        "Print a token for `novacron cluster join` on a new host. It holds the node's name, the voters'\n"
+        "addresses and the hash of the CA, and admits one host. Run it on any voter.",
+        [
+            ("novacron cluster add node-b", "paste it on node-b"),
+            (
+                "novacron cluster add node-b | ssh node-b sudo novacron cluster join --token-file -",
+                "in one step",
+            ),
+        ],
+    )
+    parser.add_argument("name", metavar="NAME", help="what the new node will be called")
+    parser.add_argument(
+        "--ttl", type=duration, metavar="TIME", help="how long the token is valid (default: 10m)"
+    )
+    add_asking_options(parser, passed_on=False)
+
+    parser = add_action(
+        actions,
+        "join",
+        "join a cluster with the token of `cluster add`",
+        "Set this node's name, addresses and seeds, join the cluster and restart the service. VMs keep\n"
+        "running. If the join fails, the node is as it was; repeating the command is harmless. A node\n"
+        "that systemd does not run must be stopped first.",
+        [("novacron cluster join --token-file -", "paste the token")],
+        _FAILED,
+    )
+    parser.add_argument(
+        "--token-file", metavar="FILE", required=True, help="holds the token; - for standard input"
+    )
+    parser.add_argument(
+        "--address",
+        metavar="IP",
+        help="where the other hosts reach this one (default: its address on the route to them)",
+    )
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="also if this node belongs to another cluster, or others have joined it",
+    )
+    parser.set_defaults(run=join)
+
+
+class LocalNode:
+    """The node of this host, and the file with its cluster settings."""
+
+    def __init__(self, args: argparse.Namespace) -> None:
+        from novacron.cli import systemd_service
+
+        self._args = args
+        self.configured = load_from(args, with_cluster_settings=False)
+        self.directory = data_directory_for(self.configured.settings)
+        self.running = running_configuration(self.directory)
+        self.is_service = systemd_service.controls(self.directory.root)
+
+    def given_address(self) -> str:
+        """The host of ``--address``, of the operator's configuration or of an earlier run."""
+        from novacron.cluster.host_settings import own_address
+
+        if self._args.address is not None:
+            return own_address(self._args.address)
+        if advertised := self.configured.settings.network.advertise_address:
+            return host_of(advertised)
+        # The file may be damaged, or from before an address change: then it is written anew.
+        with contextlib.suppress(ConfigError):
+            return own_address(host_of(load_from(self._args).value(_ADVERTISED) or ""))
+        return ""
+
+    def choose(self, host: str, token: AddressedToken | None = None) -> dict[str, Any]:
+        from novacron.cluster import host_settings
+
+        port = self.configured.settings.network.port
+        if self.running and not host_settings.is_set(self.configured, "network.port"):
+            port = self.running["network"]["port"]  # The service may have been given an option.
+        name, seeds = (token.node_name, token.seeds) if token else ("", ())
+        return host_settings.choose(self.configured, host, port, name=name, seeds=seeds)
+
+    @contextlib.contextmanager
+    def trying(self, values: Mapping[str, Any]) -> Iterator[LoadedConfiguration]:
+        """Store *values* and yield the whole configuration. A failure restores the old file."""
+        from novacron.durable import make_directory, remove_durably
+        from novacron.security.storage import disk_errors, read_file, write_file
+
+        path = self.directory.cluster_settings
+        before = read_file(path)
+        with disk_errors("write", path):
+            make_directory(path.parent)
+        write_file(path, cluster_settings.encode(values), 0o644)
+        try:
+            yield load_from(self._args)
+        except BaseException:
+            if before is None:
+                remove_durably(path)
+            else:
+                write_file(path, before, 0o644)
+            raise
+
+    def not_in_effect(self, loaded: LoadedConfiguration) -> list[str]:
+        """The cluster's keys that the node does not run with; all, if it does not run."""
+        running = running_configuration(self.directory) or {}
+        return [
+            key
+            for key in sorted(cluster_settings.KEYS)
+            for section, _, name in [key.partition(".")]
+            if running.get(section, {}).get(name, ...) != as_plain(loaded.value(key))
+        ]
+
+    def notes(self, values: Mapping[str, Any], loaded: LoadedConfiguration) -> list[str]:
+        """What the operator has to know or do once *values* are stored."""
+        notes = [
+            f"{loaded.source(key)} sets {key}, which wins over the cluster's {value}."
+            for key, value in values.items()
+            if as_plain(loaded.value(key)) != value
+        ]
+        if is_loopback(host_of(values[_ADVERTISED])):
+            notes.append("The address is loopback: only nodes on this host can reach this one.")
+        root, pending = self.directory.root, self.not_in_effect(loaded)
+        if pending and self.is_service:
+            notes.append(
+                f"The service runs with other values of {', '.join(pending)}: remove them from "
+                "/etc/novacron/environment and the unit's drop-ins, and restart it."
+            )
+        elif pending and installation.is_service_directory(root):
+            notes.append("Next: sudo systemctl restart novacron")
+        elif pending:
+            options = same_configuration(self._args)
+            stop = f"novacron stop{options}; " if self.running else ""
+            notes.append(f"Next: {stop}novacron boot{options}")
+        return notes
+
+
+def init(args: argparse.Namespace) -> int:
+    from novacron.cli.systemd_service import systemctl
+    from novacron.cluster.errors import LivedNodeError
+    from novacron.security.pki.joined_material import read_joined
+
+    node = LocalNode(args)
+    if node.configured.settings.security.certificate or read_joined(node.directory):
+        raise LivedNodeError(
+            "cannot make this node the first of a cluster",
+            why="it has joined one already, or its certificate comes from your own CA",
+            remedy="see `novacron nodes`; `novacron cluster add NAME` admits further hosts",
+        )
+    host = node.given_address()
+    if not host:
+        raise ArgumentError(
+            "cannot tell where the other hosts reach this one",
+            remedy="add --address with one of the addresses that `ip address` lists",
+        )
+    values = node.choose(host)
+    with _interruptible(), contextlib.ExitStack() as undo:
+        with node.trying(values) as loaded:
+            if node.is_service and node.not_in_effect(loaded):
+                undo.callback(_recover_service, node)
+                systemctl("restart")
+        undo.pop_all()
+    notes = node.notes(values, loaded)
+    lines = [
+        f"This node is the first of its cluster, at {values[_ADVERTISED]}.",
+        *notes,
+        "For each further host, run: novacron cluster add NAME",
+    ]
+    return report(args, {"settings": values, "notes": notes}, "\n".join(lines))
+
+
+def add(args: argparse.Namespace) -> int:
+    from novacron.cli.output.tables import cell
+
+    wanted = {"node_name": args.name.strip(), "with_addresses": True}
+    answer = client_for(args).post("join-tokens", wanted | ({"ttl": args.ttl} if args.ttl else {}))
+    report(args, answer, answer["token"])
+    if not args.json and sys.stdout.isatty():
+        print(
+            f"\nOn {cell(answer['node_name'])}, before {cell(answer['expires'])}, run this and paste "
+            "the token:\n  sudo novacron cluster join --token-file -",
+            file=sys.stderr,
+        )
+    return 0
+
+
+def join(args: argparse.Namespace) -> int:
+    from novacron.cli.systemd_service import systemctl
+    from novacron.cluster import addressed_token, host_settings
+    from novacron.cluster.join import earlier_outcome
+    from novacron.security.keys.references import register as hide
+
+    token = read_token(args.token_file, addressed_token.parse)
+    hide(token.token.secret)
+    node = LocalNode(args)
+    values = node.choose(node.given_address() or host_settings.address_towards(token.seeds), token)
+    outcome = earlier_outcome(node.directory, token.token, time.time()) if node.running else None
+    if outcome is None and node.running and not node.is_service:
+        service = installation.is_service_directory(node.directory.root)
+        raise ArgumentError(
+            "cannot join while this node runs",
+            why="this command can only restart a systemd service, and only with sudo",
+            remedy="run it with sudo"
+            if service
+            else f"run `novacron stop{same_configuration(args)}`, then this command again",
+        )
+    with _interruptible(), contextlib.ExitStack() as undo:
+        with node.trying(values) as loaded:
+            if outcome is None:
+                if node.is_service:
+                    undo.callback(_recover_service, node)
+                    systemctl("stop")
+                host_settings.check_ports_free(loaded)
+                outcome = _ask_voters(node, loaded, token, force=args.force)
+        undo.pop_all()
+    if not args.json:
+        print(
+            f"{token.node_name or 'This node'} has joined the cluster, at {values[_ADVERTISED]}.",
+            flush=True,
+        )
+    if node.is_service and node.not_in_effect(loaded):
+        systemctl("restart")
+    notes = [*notes_of(outcome), *node.notes(values, loaded)]
+    if not node.not_in_effect(loaded) and not _meets_a_peer(args):
+        notes.append(
+            f"It has no session with another node yet: is {', '.join(token.seeds)} open to this "
+            "host? `novacron peers` says why."
+        )
+    if args.json or notes:
+        about = {"node_id": outcome.node_id, "settings": values, "notes": notes}
+        report(args, about, "\n".join(notes))
+    return 0
+
+
+def _ask_voters(
+    node: LocalNode, loaded: LoadedConfiguration, token: AddressedToken, *, force: bool
+) -> Outcome:
+    from novacron.address import split_address
+    from novacron.cluster import errors
+    from novacron.cluster.join import join as ask
+
+    failures: list[NovaCronError] = []
+    for address in map(split_address, token.api_addresses):
+        try:
+            return ask(node.directory, loaded.settings, address, token.token, force=force)
+        except (
+            errors.AuthorityUnreachableError,
+            errors.NotTheInterfaceError,
+            errors.WrongAuthorityError,
+        ) as exc:
+            failures.append(exc)
+    raise failures[0]
+
+
+def _meets_a_peer(args: argparse.Namespace) -> bool:
+    local = {"context": LOCAL, "address": None, "token_file": None, "ca_file": None}
+    deadline = time.monotonic() + FIRST_SESSION_SECONDS
+    # If the node cannot be asked, as without an admin token, there is nothing to warn of.
+    with contextlib.suppress(NovaCronError):
+        client = client_for(argparse.Namespace(**vars(args) | local))
+        while not any(row["state"] == "connected" for row in client.get("nodes")["nodes"]):
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.25)
+    return True
+
+
+def _recover_service(node: LocalNode) -> None:
+    """Put the service back as it was, after a failure that is reported already."""
+    from novacron.cli.output.failure import print_error
+    from novacron.cli.systemd_service import ServiceError, systemctl
+
+    try:
+        systemctl("restart" if node.running else "stop")
+    except ServiceError as error:
+        print_error(error)
+
+
+@contextlib.contextmanager
+def _interruptible() -> Iterator[None]:
+    """Treat a lost terminal like Ctrl-C, so that it does not leave the service stopped."""
+    numbers = (signal.SIGHUP, signal.SIGTERM)
+    before = [signal.signal(number, signal.default_int_handler) for number in numbers]
+    try:
+        yield
+    finally:
+        for number, handler in zip(numbers, before, strict=True):
+            signal.signal(number, handler)

@@ -1,0 +1,151 @@
+"""Chooses the settings with which a node takes part in a cluster, and checks them against the host and
+the operator's configuration."""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from collections.abc import Sequence
+from typing import Any
+
+from novacron.address import host_of, is_loopback, is_wildcard, join_address, split_address
+from novacron.cluster.errors import AuthorityUnreachableError, HostSettingsError
+from novacron.config.loaded import LoadedConfiguration
+
+
+def choose(
+    configured: LoadedConfiguration,
+    host: str,
+    port: int,
+    *,
+    name: str = "",
+    seeds: Sequence[str] = (),
+) -> dict[str, Any]:
+    """The settings, by key, of a node that others reach at *host*; *port* is its peer port.
+
+    Args:
+      configured: The operator's configuration alone, which wins over what is chosen here.
+
+    Raises:
+      HostSettingsError: that configuration sets a key so that the cluster would not work.
+    """
+    own = configured.settings.network.advertise_address
+    if own and host_of(own) == host:
+        advertised = own
+    elif port:
+        advertised = join_address(host, port)
+    else:
+        raise _conflict(configured, [("network.port", "a fixed port")])
+    # A cluster on one computer, for trying things out, opens no port to the network.
+    local = is_loopback(host)
+    listen = host if local else "::" if ":" in host else "0.0.0.0"
+    values: dict[str, Any] = {"system.name": name} if name else {}
+    values["api.listen_address"] = listen
+    if local:
+        values["api.tls"] = "on"
+    values |= {"network.listen_address": listen, "network.advertise_address": advertised}
+    if seeds:
+        # A reinstalled host may still be listed as a voter.
+        values["network.seeds"] = [seed for seed in seeds if seed != advertised]
+    conflicts = [
+        (key, str(value))
+        for key, value in {"api.tls": "on", **values}.items()
+        if is_set(configured, key) and not _will_do(key, configured.value(key), value, local)
+    ]
+    if conflicts:
+        raise _conflict(configured, conflicts)
+    return values
+
+
+def is_set(configured: LoadedConfiguration, key: str) -> bool:
+    return configured.source(key).layer != "default"
+
+
+def _will_do(key: str, given: Any, wanted: Any, local: bool) -> bool:
+    if key.endswith(".listen_address"):
+        return local or not is_loopback(given)
+    if key == "api.tls":
+        return bool(given == "on" or (given == "auto" and not local))
+    if key == "network.seeds":
+        return bool(given)
+    return bool(given == wanted)
+
+
+def _conflict(
+    configured: LoadedConfiguration, conflicts: Sequence[tuple[str, str]]
+) -> HostSettingsError:
+    return HostSettingsError(
+        "the configuration conflicts with the cluster's settings",
+        why="; ".join(
+            f"{configured.source(key)} sets {key} to {configured.value(key)!r}, and the cluster "
+            f"needs {wanted}"
+            for key, wanted in conflicts
+        ),
+        remedy="remove that from the configuration and run the command again; nothing was changed",
+        key=conflicts[0][0],
+    )
+
+
+def own_address(text: str) -> str:
+    """The IP address *text* in its usual spelling. Raises HostSettingsError unless this host has it."""
+    try:
+        address = ipaddress.ip_address(text.strip().strip("[]"))
+    except ValueError:
+        why = "it is not an IP address without a port or prefix length"
+    else:
+        why = "other hosts cannot connect to it"
+        if not (address.is_unspecified or address.is_multicast or "%" in text):
+            why = _bind_failure(str(address), 0) and "this host does not have it"
+    if why:
+        raise HostSettingsError(
+            f"cannot use the address {text[:80]!r}",
+            why=why,
+            remedy="name one that `ip address` lists; for a host name or NAT, set "
+            "network.advertise_address in the configuration and leave --address out",
+        )
+    return str(address)
+
+
+def address_towards(addresses: Sequence[str]) -> str:
+    """This host's address on the route to the first of *addresses* that has one. Sends nothing."""
+    why = ""
+    for address in addresses:
+        try:
+            family, kind, _, _, target = socket.getaddrinfo(
+                *split_address(address), type=socket.SOCK_DGRAM
+            )[0]
+            with socket.socket(family, kind) as probe:
+                probe.connect(target)
+                return str(probe.getsockname()[0])
+        except (OSError, UnicodeError) as exc:
+            why = getattr(exc, "strerror", None) or str(exc)
+    raise AuthorityUnreachableError(
+        f"this host has no route to the cluster at {', '.join(addresses)}",
+        why=why,
+        remedy="connect it to the cluster's network, and run the command again",
+    )
+
+
+def check_ports_free(configured: LoadedConfiguration) -> None:
+    """Raises HostSettingsError if the stopped node could not listen: a join cannot be undone."""
+    for section in ("api", "network"):
+        host, port = (configured.value(f"{section}.{key}") for key in ("listen_address", "port"))
+        if why := _bind_failure(host, port):
+            raise HostSettingsError(
+                f"cannot listen on {f'port {port}' if is_wildcard(host) else join_address(host, port)}",
+                why=why,
+                remedy=f"stop the program that uses it (`ss -ltnp`), or change {section}.port",
+                key=f"{section}.port",
+            )
+
+
+def _bind_failure(host: str, port: int) -> str:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind((host, port))
+    except PermissionError:
+        return ""  # The service may have the right to a low port, which this command lacks.
+    except OSError as exc:
+        return exc.strerror or str(exc)
+    return ""

@@ -1,0 +1,56 @@
+"""The settings that ``novacron cluster init`` and ``cluster join`` make: a file in the data directory,
+below the operator's configuration in precedence."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from novacron import rights
+
+if TYPE_CHECKING:
+    from novacron.config.layers import Layers
+
+KEYS: Final = frozenset(
+    {
+        "system.name",
+        "api.listen_address",
+        "api.tls",
+        "network.listen_address",
+        "network.advertise_address",
+        "network.seeds",
+    }
+)
+"""No others: the node's user can write the file, and root's commands must not take paths from it."""
+
+
+def exists(path: Path) -> bool:
+    """False also for a user who may not look into the data directory."""
+    with rights.reading(path):
+        return os.path.exists(path)
+
+
+def add_below(layers: Layers, path: Path) -> None:
+    """Add the file *path* as the lowest of *layers*. Raises ConfigUnreadableError."""
+    from novacron.config.errors import Problem
+
+    with rights.reading(path):
+        layers.add_file(path)
+    layer = layers.stack.pop()
+    for key, entry in layer.items():
+        if (name := ".".join(key)) not in KEYS:
+            message = "belongs in the configuration file, not in the cluster's settings"
+            layers.problems.append(Problem(name, entry.source, message))
+    layers.stack.insert(0, layer)
+
+
+def encode(values: Mapping[str, Any]) -> bytes:
+    """The file for *values*, which are by dotted key."""
+    sections: dict[str, dict[str, Any]] = {}
+    for key, value in values.items():
+        section, _, name = key.partition(".")
+        sections.setdefault(section, {})[name] = value
+    return f"{json.dumps(sections, indent=2)}\n".encode()
