@@ -33,7 +33,7 @@ WITHIN = 90.0
 """Seconds for an answer: the other node may have to start a QEMU on a busy host."""
 REST: Final = "peers.rest"
 """Asks for what follows the beginning of a long message."""
-LONG: Final = frozenset({"host.read", "operation.call", "operation.stream"})
+LONG: Final = frozenset({"host.read", "vm.obstacles", "operation.call", "operation.stream"})
 """Methods whose messages are compressed wherever that helps. Release 0.1.0 knows none of them, and reads
 nothing compressed."""
 UNANSWERED: Final = 2.5

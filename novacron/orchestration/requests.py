@@ -202,6 +202,22 @@ class CloneReplica(OfReplica):
     name: Name = Field(description="The new machine's name.")
 
 
+class RecoverVm(Request):
+    """A VM whose node is down, on the node that takes the call."""
+
+    name: str = Field(
+        min_length=1, max_length=320, description="The VM's name or id, or NAME@NODE."
+    )
+    node_is_off: bool = Field(
+        False,
+        description="Confirms that the VM's host is powered off. Not needed after its node was removed.",
+    )
+    start: bool = Field(True, description="Whether it is started if it was running.")
+    forget: bool = Field(
+        False, description="Only delete the cluster's record of the VM, and leave its files."
+    )
+
+
 class OfTrashEntry(Request):
     entry: Reference = Field(
         description="The entry's id, or the first four or more characters of it."

@@ -8,8 +8,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.config.schema import OrchestrationSettings
+from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.failover.forecast import Forecast
 from novacron.orchestration.failover.hosted import HostedMachines
+from novacron.orchestration.failover.ownership import Ownership
+from novacron.orchestration.failover.recovery import Recovery
 from novacron.orchestration.failover.service import FailoverService
+from novacron.orchestration.failover.stranded import StrandedVms
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.names import NameRegistry
@@ -158,6 +163,17 @@ class Swarm:
             parts.admission,
             replica_store,
         )
+        self.catalog = Catalog(
+            own,
+            parts.records,
+            parts.events,
+            parts.inventory,
+            parts.pools,
+            parts.tasks,
+            peers,
+            self.replication.holder,
+            state,
+        )
         hosted = HostedMachines(
             parts.records,
             parts.events,
@@ -174,6 +190,51 @@ class Swarm:
             self.replication,
             parts.sharing_proofs,
             settings,
+            self.catalog.name_of,
+        )
+        ownership = Ownership(
+            self.catalog,
+            parts.inventory,
+            parts.pools,
+            parts.tasks,
+            self.neighbours,
+            hosted.marked,
+            hosted.drop,
+        )
+        recovery = Recovery(
+            self.catalog,
+            parts.inventory,
+            parts.pools,
+            parts.tasks,
+            parts.power,
+            parts.layers,
+            parts.fence,
+            hosted,
+            ownership,
+            self.neighbours,
+            replica_store,
+        )
+        forecast = Forecast(
+            self.catalog,
+            parts.pools,
+            parts.admission,
+            parts.machines,
+            parts.fence,
+            self.host,
+            self.neighbours,
+            peers,
+            parts.sharing_proofs,
+            lambda: recovery.refusals,
+            settings.fill_to,
+        )
+        stranded = StrandedVms(
+            self.catalog,
+            parts.inventory,
+            parts.power,
+            parts.fence,
+            self.neighbours,
+            peers,
+            forecast,
         )
         self.failover = FailoverService(
             parts.events,
@@ -183,6 +244,11 @@ class Swarm:
             self.neighbours,
             self.replication,
             parts.sharing_proofs,
+            self.catalog,
+            ownership,
+            recovery,
+            forecast,
+            stranded,
             state,
             company,
         )

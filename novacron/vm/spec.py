@@ -19,6 +19,11 @@ def new_id() -> str:
     return str(uuid.uuid4())
 
 
+def next_generation(current: int) -> int:
+    """At least the time in milliseconds: a VM loses its generation on a node of an older release."""
+    return max(current + 1, int(time.time() * 1000))
+
+
 class Stored(BaseModel):
     """A record that is kept as JSON. Copies with changes are made by ``model_copy(update=…)``."""
 
@@ -151,6 +156,8 @@ class Taken(Stored):
     """Seconds since the epoch."""
     replica_at: float | None = None
     """As of when its disks were, if it went on from a replica."""
+    locks: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
+    """Whether QEMU locks its volumes again, since the lost node's QEMU has released them."""
 
 
 class VmSpec(Hardware, PolicySettings):
@@ -200,6 +207,13 @@ class Vm(VmSpec):
     """How it came here, if so."""
     move: Move | None = None
     """The last one between nodes, while it matters."""
+    generation: Annotated[int, Since(FIRST_SPEC_VERSION)] = 0
+    """Set by :func:`next_generation` whenever it comes to another node."""
+
+    def current_generation(self) -> int:
+        """Of two nodes that have a record of the VM, the one with the greater generation had it last."""
+        # Older releases count none, but note the time of a fail-over.
+        return self.generation or (int(self.taken.at * 1000) if self.taken else 0)
 
     def visible_snapshots(self) -> list[Snapshot]:
         """Its snapshots without the entries of the trash."""

@@ -130,7 +130,35 @@ class LearningStandIn:
         return SimpleNamespace(id=TASK_ID)
 
 
+class StrandedStandIn:
+    """No VM has lost its node, but any may be recovered."""
+
+    async def find(self, reference: str, node: str) -> None:
+        return None
+
+    async def view(self, id: str) -> None:
+        return None
+
+    async def list(self, neighbours: Any) -> Any:
+        return []
+
+    async def identify(self, reference: str) -> str:
+        return reference
+
+
 class FailoverStandIn:
+    stranded = StrandedStandIn()
+    recovery = forecast = property(lambda self: self)
+
+    async def submit(self, id: str, request: Any, caller: str) -> Any:
+        return SimpleNamespace(id=TASK_ID)
+
+    def node_removed(self, node: str) -> Any:
+        return []
+
+    async def losses(self, voters: Any) -> Any:
+        return []
+
     def __init__(self) -> None:
         self.given_up: list[str] = []
 

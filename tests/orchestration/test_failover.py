@@ -23,6 +23,7 @@ from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from tests.orchestration.hosts import Host, create, disk_path, state, until
 from tests.orchestration.replicas import content, next_round, write
+from tests.orchestration.sharing import following, state_of
 from tests.orchestration.twins import Switchboard
 
 
@@ -40,19 +41,13 @@ class SharingNode:
         store = StateClient(name, lambda: [] if self.cut else engines)
         service = SimpleNamespace(store=store, outside=engines, in_cluster=trio.Event())
         service.in_cluster.set()
-        service.network = SimpleNamespace(members=SimpleNamespace(removed={}))
+        service.network = SimpleNamespace(members=SimpleNamespace(removed={}, name_of=str))
         self.service = service
-        self.host.state = SimpleNamespace(service=self._serve(service))
-
-    def _serve(self, service):
-        async def serve():
-            return service
-
-        return serve
+        self.host.state = state_of(service)
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED):
         with trio.CancelScope() as self.scope:
-            async with self.host.running() as self.parts:
+            async with following(self.host, self.service), self.host.running() as self.parts:
                 task_status.started()
                 await trio.sleep_forever()
 
@@ -91,7 +86,7 @@ async def sharing(new_data_directory, tmp_path, etcd):
     store = (await nodes[0].host.state.service()).store
     for entry in (await store.list("")).entries:
         # Of the test before.
-        if entry.key.startswith(("beat/", "vm/")):
+        if entry.key.startswith(("beat/", "vm/", "c/")):
             await store.delete(entry.key)
     try:
         async with trio.open_nursery() as nursery:

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from novacron.orchestration.failover.hosted import _Description
+from novacron.orchestration.failover.hosted import Description
 from novacron.orchestration.replication import blocks, service
 from novacron.orchestration.requests import (
     AddDisk,
@@ -297,9 +297,9 @@ async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_s
         await create(a, "db", start=False, **HOURLY)
         assert (await next_round(a))["node"] == "b"
         await a.machines.edit(EditVm(vm="db", protect=True))
-        described = _Description(machine=a.inventory.machine("db"), holder="b").encode()
+        described = Description(machine=a.inventory.machine("db"), holder="b").encode()
         assert json.loads(described)["holder"] == ""
-        assert _Description.decode(described).holder == "b"
+        assert Description.decode(described).holder == "b"
         await hurry(a)
         await until(lambda: "spec version" in state(a, "db")["replica"]["why"], "the refusal")
         assert state(a, "db")["replica"]["node"] is None

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.hosts.neighbours import Neighbour
-    from novacron.orchestration.requests import ListAll, ListTasks, OfHost, OfVmName
+    from novacron.orchestration.requests import ListAll, ListTasks, OfHost, OfVmName, RecoverVm
 
 
 class Cluster(Group):
@@ -26,9 +26,10 @@ class Cluster(Group):
         own = list(self._orchestration.machines.list())
         others = self._orchestration.neighbours
         neighbours = await others.look() if request.fresh else others.known()
+        stranded = await self._orchestration.failover.stranded.list(neighbours)
         return {
             "vms": own,
-            "elsewhere": _elsewhere({vm["id"] for vm in own}, neighbours),
+            "elsewhere": _elsewhere({vm["id"] for vm in own}, neighbours, stranded),
             "nodes": [_answered(one) for one in neighbours],
         }
 
@@ -42,6 +43,27 @@ class Cluster(Group):
         """Free the name of a VM whose node does not answer. Nothing is deleted: if the VM returns, it is a
         duplicate, to be named as `NAME@NODE`."""
         return await self._orchestration.names.release(request.name)
+
+    @operation("vm.recover", "POST /cluster/vms/{name}/recover")
+    async def recover(self, caller: Caller, request: RecoverVm) -> JsonObject:
+        """Run a VM of a node that is down on this node, from a shared pool or from its replica here. Choose
+        the node with `/nodes/{node}/` before the path. Refused while the VM may be running elsewhere."""
+        failover = self._orchestration.failover
+        id = await failover.stranded.identify(request.name)
+        return self._started(await failover.recovery.submit(id, request, str(caller)))
+
+    @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read", answer="LossForecast")
+    async def forecast(self, caller: Caller, request: Nothing) -> JsonObject:
+        """For each node that is up: which of its VMs with fail-over would restart if it were lost now, by
+        the quorum and by the capacity, pools, images, bridges and placement rules of the other nodes."""
+        state = self._services.state
+        voters = (await state.describe())["voters"] if state and state.available else []
+        serving = {
+            one["node_id"]: one["state"] == "serves"
+            for one in voters
+            if one["role"] == "voter" and not (state and state.uses_external_etcd)
+        }
+        return {"nodes": await self._orchestration.failover.forecast.losses(serving)}
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
     async def tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
@@ -128,11 +150,14 @@ class Cluster(Group):
         )
         if self._services.state is not None:
             await self._services.state.confirm_removal(node.id)
-        vms = sorted(vm["name"] for vm in left if vm["id"] not in own_vms)
-        return {"node_id": node.id, "name": node.name, "vms": vms}
+        fates = orchestration.failover.recovery.node_removed(node.id)
+        vms = {vm["name"] for vm in (*left, *fates) if vm["id"] not in own_vms}
+        return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
 
 
-def _elsewhere(here: set[str], neighbours: Iterable[Neighbour]) -> list[JsonObject]:
+def _elsewhere(
+    here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[JsonObject]
+) -> list[JsonObject]:
     """By name. A machine that moves is on two nodes for a moment, and shown once."""
     found: dict[str, JsonObject] = {}
     for one in sorted(neighbours, key=lambda one: one.state == "answers"):
@@ -143,6 +168,11 @@ def _elsewhere(here: set[str], neighbours: Iterable[Neighbour]) -> list[JsonObje
                 why = f"{one.node.name} does not answer; it was {vm['state']} when that did"
                 vm = {**vm, "state": "unknown", "why": why}
             found[vm["id"]] = {**vm, "node": one.node.name}
+    for vm in stranded:
+        # Its node's last report also has its addresses and the age of its replica.
+        reported = found.get(vm["id"], vm)
+        notes = {"why": vm["why"], "stranded": True}
+        found[vm["id"]] = reported | notes if reported["node"] == vm["node"] else vm
     return sorted(found.values(), key=lambda vm: (vm["name"].lower(), vm["node"].lower()))
 
 

@@ -24,7 +24,8 @@ class Vms(Group):
     @operation("vm.read", "GET /vms/{vm}", answer="Vm")
     async def view(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """One machine, whole: what it is doing, its disks, network cards and snapshots."""
-        return await self._orchestration.machines.view(request.vm)
+        stranded = await self._orchestration.failover.stranded.view(request.vm)
+        return stranded or await self._orchestration.machines.view(request.vm)
 
     @operation("vm.create", "POST /vms")
     async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:

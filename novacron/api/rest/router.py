@@ -129,6 +129,15 @@ class Router:
         if orchestration is None or not orchestration.available:
             return operation.handler
         forwarder = orchestration.forwarder
+        stranded, vm = orchestration.failover.stranded, getattr(request, "vm", "")
+        # Only such a call can be about a VM whose node is down; others must not pay for the search.
+        doubtful = vm and (node or not orchestration.machines.has(vm))
+        if doubtful and (id := await stranded.find(vm, node)):
+            if operation.name != "vm.read":
+                raise stranded.refusal(id)
+            return lambda caller, request: operation.handler(
+                caller, request.model_copy(update={"vm": id})
+            )
         owner = await forwarder.owner(request, caller.principal, node)
         if owner is None:
             caller.here = bool(node)

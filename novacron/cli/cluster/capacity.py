@@ -144,13 +144,25 @@ def _name(args: argparse.Namespace) -> str:
 
 def remove_node(args: argparse.Namespace) -> int:
     answer = client_for(args).delete(f"cluster/nodes/{part(args.node)}")
-    left = f"VMs that have not failed over: {cell(answer['vms'])}\n" if answer["vms"] else ""
+    fates = answer.get("fates", [])
+    left = "".join(f"{_fate(vm)}\n" for vm in fates)
+    if others := sorted(set(answer["vms"]) - {vm["name"] for vm in fates}):
+        left += f"VMs that have not failed over: {cell(others)}\n"
     text = (
         f"{cell(answer['name'])} is removed\n{left}"
         "It rejoins if it starts again. To prevent that: "
         f"novacron certificate revoke {cell(answer['node_id'])}"
     )
     return print_answer(args, answer, text)
+
+
+def _fate(vm: Mapping[str, Any]) -> str:
+    name = cell(vm["name"])
+    if vm["fate"] == "lost":
+        return f"{name} is lost with the node: {cell(vm['why'])}"
+    if vm["fate"] == "restarts":
+        return f"{name} fails over; `novacron vm list` shows where, or why it waits"
+    return f"{name} can be recovered: novacron vm recover {name} --on NODE"
 
 
 def drain_node(args: argparse.Namespace) -> int:

@@ -17,6 +17,8 @@ from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
 from novacron.errors import NovaCronError
 
+_VM_FIELDS = ("id", "name", "node", "state", "why", "on_node_loss", "exposed", "replica")
+
 
 def register(subparsers: Subparsers) -> None:
     """Add ``cluster`` and its actions."""
@@ -75,10 +77,11 @@ def status(args: argparse.Namespace) -> int:
     with contextlib.suppress(NovaCronError):
         listed = client.get("cluster/vms")
         answer["vms"] = [
-            {name: vm.get(name) for name in ("name", "node", "on_node_loss", "exposed", "replica")}
+            {name: vm.get(name) for name in _VM_FIELDS}
             for vm in (*listed["vms"], *listed["elsewhere"])
             if vm.get("replica") or vm.get("on_node_loss") == "restart"
         ]
+        answer["forecast"] = client.get("cluster/forecast")["nodes"]
     print(as_json(answer) if args.json else _shown(answer))
     return 0
 
@@ -114,22 +117,34 @@ def _shown(answer: Mapping[str, Any]) -> str:
         lines += ["", "Nodes that cannot vote:"]
         lines += [f"  {cell(row.get('name'))}: {cell(row['cannot_vote'])}" for row in others]
     if answer.get("vms"):
-        lines += ["", *_survivors(answer["vms"])]
-    return "\n".join(lines)
+        lines += ["", *_survivors(answer["vms"], answer.get("forecast", []))]
+    losses = [_loss(node) for node in answer.get("forecast", []) if node["vms"]]
+    return "\n".join([*lines, "", *losses] if losses else lines)
 
 
-def _survivors(vms: list[Mapping[str, Any]]) -> list[str]:
+def _loss(node: Mapping[str, Any]) -> str:
+    waiting = [cell(vm["name"]) for vm in node["vms"] if not vm["restarts_on"]]
+    count = len(node["vms"])
+    text = f"Without {cell(node['name'])}: {count - len(waiting)} of {count} VMs with fail-over restart"
+    return f"{text}; not {', '.join(waiting)}." if waiting else f"{text}."
+
+
+def _survivors(vms: list[Mapping[str, Any]], forecast: list[Mapping[str, Any]]) -> list[str]:
     """What the loss of its node would mean to each of the machines that are to outlive it."""
     rows, notes = [], []
+    reasons = {vm["id"]: vm["why"] for node in forecast for vm in node["vms"]}
     for vm in sorted(vms, key=lambda vm: vm["name"].lower()):
         replica, loss = vm["replica"] or {}, "none"
         if replica:
             at = replica["copied_at"]
             loss = f"the last {seconds(max(0.0, time.time() - at))}" if at else "all"
-        fate = "restarts" if vm["on_node_loss"] == "restart" and not vm["exposed"] else "waits"
+        down = vm["state"] == "unknown"
+        why = vm["why"] if down else vm["exposed"] or reasons.get(vm["id"])
+        fate = "restarts" if vm["on_node_loss"] == "restart" and not why else "waits"
         rows.append([vm["name"], vm["node"], fate, replica.get("node"), loss])
-        if vm["exposed"]:
-            notes.append(f"{cell(vm['name'])} would wait for its node: {cell(vm['exposed'])}")
+        if why:
+            waits = "waits" if down else "would wait for its node"
+            notes.append(f"{cell(vm['name'])} {waits}: {cell(why)}")
         if replica.get("why"):
             notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(replica['why'])}")
     return [table(("vm", "node", "without it", "replica", "possible loss"), rows), *notes]

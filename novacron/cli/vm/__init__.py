@@ -12,6 +12,7 @@ from novacron.cli.vm import (
     migrate,
     placement,
     power,
+    recover,
     show,
     snapshots,
 )
@@ -42,6 +43,7 @@ def register(subparsers: Subparsers) -> None:
         disks,
         archives,
         migrate,
+        recover,
         placement,
     ):
         module.register(actions)

@@ -91,7 +91,7 @@ def _listed(answer: Mapping[str, Any]) -> str:
         f"{cell(vm['name'])} is {cell(vm['state'])}: {cell(vm['why'])}"
         for vm in vms
         # Of those on a node that does not answer the line about the node says enough.
-        if vm["why"] and vm["state"] != "unknown"
+        if vm["why"] and (vm["state"] != "unknown" or vm.get("stranded"))
     ]
     notes += [
         f"{cell(vm['name'])}: {cell(vm['pending_rollback'])}"
@@ -104,7 +104,7 @@ def _listed(answer: Mapping[str, Any]) -> str:
         for vm in vms
         if vm.get("taken_from") in missing
     ]
-    notes += [_missing(node) for node in nodes if node["status"] != "up"]
+    notes += [_missing(node, vms) for node in nodes if node["status"] != "up"]
     if not vms:
         return "\n".join(["no virtual machines; `novacron vm create` makes one", *notes])
     if nodes:
@@ -115,11 +115,13 @@ def _listed(answer: Mapping[str, Any]) -> str:
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
-def _missing(node: Mapping[str, Any]) -> str:
+def _missing(node: Mapping[str, Any], vms: list[Vm]) -> str:
     """A note about a node whose machines cannot be read now."""
     name = cell(node["name"])
     if node["status"] == "older":
         return f"{name} runs {cell(node['version'])}: its machines are listed there alone"
+    if node["heard_at"] is None and any(vm.get("node") == node["name"] for vm in vms):
+        return f"{name} does not answer: its VMs are as the cluster has them on record"
     if node["heard_at"] is None:
         return f"{name} does not answer: {cell(node['why'])}; it is not known which machines it has"
     return f"{name} does not answer: its machines are as they were {latest(node['heard_at'])}"

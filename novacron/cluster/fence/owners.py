@@ -42,10 +42,12 @@ class Owners:
             for entry in listing.entries
         }
 
-    async def claim(self, thing: str, *also: Put) -> Revision | None:
+    async def claim(
+        self, thing: str, *also: Put, only_if: Sequence[Expect] = ()
+    ) -> Revision | None:
         """Own *thing*, which is on no record, and make the changes *also* with it; the token. None: it is on
         record."""
-        return await self._own(thing, [Expect(self._key(thing), None)], self._node, also)
+        return await self._own(thing, [Expect(self._key(thing), None), *only_if], self._node, also)
 
     async def hand_over(self, thing: str, token: Revision, to: str) -> Revision | None:
         """Have the node *to* own *thing*; its token. None: *token* is of the past."""

@@ -19,6 +19,7 @@ from novacron.cluster.fence.owners import NOBODY, Owner, Owners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
 from novacron.orchestration.containment import contained, keep_running
 from novacron.orchestration.failover.contract import Hosted
 from novacron.orchestration.failover.core import Seen, may_try, pause, step
@@ -326,7 +327,10 @@ class Failover:
                 return
             await self._hosted.mark(id)
             description = Put(DESCRIPTION + id, described)
-            token = await self._surely(partial(self._owners.claim, id, description))
+            # The node that has recovered it may not have claimed it yet.
+            not_recovered = [TAKEOVERS.expect(takeover_key(self._node, id), None)]
+            claim = partial(self._owners.claim, id, description, only_if=not_recovered)
+            token = await self._surely(claim)
             if token is not None:
                 self._owned[id], self._described[id] = token, described
 
@@ -385,6 +389,10 @@ class Failover:
                 await self._adopt(id, entry.value, NOBODY)
 
     # --- Machines of others --------------------------------------------------------------------------
+
+    def owner_of(self, id: str) -> str | None:
+        """The id of the other node that owned the VM at the last survey; empty: any may take it."""
+        return self._others[id].node if id in self._others else None
 
     def other_owners(self) -> set[str]:
         """Ids of the other nodes that own a fail-over VM."""

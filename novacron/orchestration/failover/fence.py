@@ -9,6 +9,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.failover.engine import Failover
+from novacron.orchestration.failover.ownership import Ownership
 from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.survival import obstacle
@@ -49,6 +50,8 @@ class ClusterFence:
         """Ids of the VMs that other nodes may take."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
+        self.ownership: Ownership | None = None
+        """Set before any VM is started."""
 
     async def open(self) -> None:
         """Raises DatabaseError."""
@@ -78,6 +81,10 @@ class ClusterFence:
                 remedy="`novacron cluster status` lists the voters",
             )
         return None
+
+    async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
+        if self.ownership is not None:
+            await self.ownership.confirm(id, starting=starting)
 
     async def wait_settled(self, id: str) -> None:
         if id in self.marked:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import shutil
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -30,7 +30,7 @@ from novacron.orchestration.vms.survival import obstacle
 from novacron.placement.hosts import disk
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.spec import Image, Stored, Taken, Vm
+from novacron.vm.spec import Image, Stored, Taken, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
@@ -42,11 +42,12 @@ POWER: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
 GONE: Final = 5.0
 """Seconds that a killed process is waited for."""
 STANDS_STILL: Final = "this node cannot reach a quorum, and another may run the VM by now"
+STOPPED_REPLICA: Final = "it is stopped, and its replica lacks its snapshots and last writes"
 NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
 
 
-class _Description(Stored):
+class Description(Stored):
     """The description from which another node can start a machine."""
 
     machine: Vm
@@ -74,7 +75,7 @@ class _Description(Stored):
         return self.model_copy(update=update).model_dump_json().encode()
 
     @classmethod
-    def decode(cls, body: bytes) -> _Description:
+    def decode(cls, body: bytes) -> Description:
         """Raises VmUnavailableError."""
         try:
             found = cls.model_validate_json(body)
@@ -109,7 +110,9 @@ class HostedMachines:
         replication: Replication,
         proofs: SharingProofs,
         settings: OrchestrationSettings,
+        name_of: Callable[[str], str],
     ) -> None:
+        self._name_of = name_of
         self._records = records
         self._events = events
         self._pools = pools
@@ -152,6 +155,7 @@ class HostedMachines:
             or machine.on_node_loss != "restart"
             or (machine.move is not None and machine.move.state != "arrived")
             or self.obstacle(machine)
+            or (self._fence.ownership is not None and self._fence.ownership.is_superseded(machine))
         ):
             return None
         needed = {machine.kernel, machine.initrd}
@@ -159,7 +163,7 @@ class HostedMachines:
         holder = self._replication.holder(id)
         pools = [] if machine.replicate_seconds else sorted(transfer.owned_pools(machine))
         ids = {name: self._pools.status(self._pools.get(name)).id for name in pools}
-        return _Description(
+        return Description(
             machine=machine,
             images=tuple(images),
             holder=holder,
@@ -186,13 +190,12 @@ class HostedMachines:
         return await self._hypervisor.watch(running, until) if running else ()
 
     def noticed(self, lost: Collection[str], doubtful: Collection[str]) -> None:
-        names = {one.node.id: one.node.name for one in self._neighbours.known()}
         now = dict.fromkeys(lost, "lost") | dict.fromkeys(doubtful, "in doubt")
         for node in now.keys() | self._noticed.keys():
             state = now.get(node, "back")
             if state == self._noticed.get(node):
                 continue
-            name = names.get(node, node[:8])
+            name = self._name_of(node)
             self._events.publish("node", node, name, state=state)
             if state == "lost":
                 log.warning("a node is lost: its machines start on others", extra={"peer": name})
@@ -217,11 +220,11 @@ class HostedMachines:
                 log.info("VM resumed", extra={"vm": guest.name})
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
-        described = _Description.decode(description)
+        described = Description.decode(description)
         if described.holder != self._neighbours.own.id:
             if lost:
                 # A mount may have changed since this node was ranked.
-                await self._check_storage(described)
+                await self.check_storage(described)
             await self._record(described, lost, None)
             return
         self._promoting.add(id)
@@ -230,13 +233,29 @@ class HostedMachines:
                 machine,
                 last,
             ):
-                await self._record(_Description(machine=machine), lost, last.at)
+                await self._record(Description(machine=machine), lost, last.at)
         finally:
             self._promoting.discard(id)
 
-    async def _record(self, described: _Description, lost: str, replica_at: float | None) -> None:
+    async def _record(self, described: Description, lost: str, replica_at: float | None) -> None:
+        vm = described.machine
+        update: dict[str, object] = {"generation": next_generation(vm.current_generation())}
+        if lost:
+            name = self._name_of(lost)
+            update["taken"] = Taken(
+                node=lost, node_name=name, at=time.time(), replica_at=replica_at
+            )
+        vm = vm.model_copy(update=update)
+        await self.install(described.model_copy(update={"machine": vm}), marked=True)
+        if lost:
+            log.warning(
+                "a machine of a lost node is taken over from %s", name, extra={"vm": vm.name}
+            )
+
+    async def install(self, described: Description, *, marked: bool) -> None:
+        """Put another node's VM on record here. *marked*: as one that others may take."""
         machine, id = described.machine, described.machine.id
-        changes: list[Change] = []
+        changes: list[Change] = [mark_record(id)] if marked else []
         update: dict[str, object] = {"move": None, "restart_needed": False}
         for part in ("kernel", "initrd"):
             image = next(
@@ -246,24 +265,11 @@ class HostedMachines:
                 image, putting = self._image(image)
                 update[part] = image.id
                 changes += putting
-        if lost:
-            names = {one.node.id: one.node.name for one in self._neighbours.known()}
-            update["taken"] = Taken(
-                node=lost,
-                node_name=names.get(lost, lost[:8]),
-                at=time.time(),
-                replica_at=replica_at,
-            )
         machine = machine.model_copy(update=update)
-        await self._records.apply(*changes, self._inventory.to_record(machine), mark_record(id))
-        self._fence.marked.add(id)
+        await self._records.apply(*changes, self._inventory.to_record(machine))
+        if marked:
+            self._fence.marked.add(id)
         self._inventory.cache(machine)
-        if machine.taken is not None and lost:
-            log.warning(
-                "a machine of a lost node is taken over from %s",
-                machine.taken.node_name,
-                extra={"vm": machine.name},
-            )
 
     def _image(self, image: Image) -> tuple[Image, list[Change]]:
         """The same image here, and what puts it on record where it is not."""
@@ -337,7 +343,7 @@ class HostedMachines:
         found: dict[str, int | str] = {}
         for id, body in described.items():
             try:
-                description = _Description.decode(body)
+                description = Description.decode(body)
             except VmUnavailableError as exc:
                 found[id] = str(exc)
                 continue
@@ -357,8 +363,8 @@ class HostedMachines:
                 found[id] = decision.excluded.get(own.id, "another node is better for it")
                 continue
             try:
-                await self._check(machine, runs=runs)
-                await self._check_storage(description)
+                await self.check(machine, runs=runs)
+                await self.check_storage(description)
             except NovaCronError as exc:
                 found[id] = str(exc)
                 decided.take(need, decided.index(order[0]))
@@ -366,22 +372,24 @@ class HostedMachines:
                 found[id] = order.index(own.id)
         return found
 
-    async def _rank_replicated(self, described: _Description) -> int | str:
+    async def _rank_replicated(self, described: Description) -> int | str:
         """One node alone can run it, which therefore does so even if it is cordoned."""
+        if described.machine.wanted != "running":
+            return STOPPED_REPLICA
         if described.holder != self._neighbours.own.id:
             return "its replica is on another node" if described.holder else "it has no replica"
         try:
             async with self._replication.replica_store.held(described.machine) as (machine, _):
-                await self._check(machine, runs=machine.wanted == "running")
+                await self.check(machine, runs=True)
         except NovaCronError as exc:
             return str(exc)
         return 0
 
-    async def _check(self, machine: Vm, *, runs: bool) -> None:
+    async def check(self, machine: Vm, *, runs: bool) -> None:
         """Raises NovaCronError: it cannot be here."""
         await self._admission.admit(machine, Purpose.FAIL_OVER, runs=runs)
 
-    async def _check_storage(self, described: _Description) -> None:
+    async def check_storage(self, described: Description) -> None:
         """Raises VmUnavailableError: a pool is absent here, or is not the one that the VM's node had."""
         vm = described.machine
         names = transfer.owned_pools(vm)

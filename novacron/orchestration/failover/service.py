@@ -10,11 +10,16 @@ import trio
 from novacron.component import JsonObject
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.system import virtualisation
+from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.containment import keep_running
 from novacron.orchestration.events import Events
 from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.fence import QUORUM_WAIT_SECONDS, ClusterFence
+from novacron.orchestration.failover.forecast import Forecast
 from novacron.orchestration.failover.hosted import POWER, HostedMachines
+from novacron.orchestration.failover.ownership import Ownership
+from novacron.orchestration.failover.recovery import Recovery
+from novacron.orchestration.failover.stranded import StrandedVms
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.replication.service import Replication
@@ -46,6 +51,11 @@ class FailoverService:
         neighbours: Neighbours,
         replication: Replication,
         proofs: SharingProofs,
+        catalog: Catalog,
+        ownership: Ownership,
+        recovery: Recovery,
+        forecast: Forecast,
+        stranded: StrandedVms,
         state: State | None,
         company: Callable[[], Awaitable[None]],
     ) -> None:
@@ -58,16 +68,28 @@ class FailoverService:
         self._hosted = hosted
         self._replication = replication
         self._proofs = proofs
+        self._catalog = catalog
+        self._ownership = ownership
+        self.recovery = recovery
+        self.forecast = forecast
+        self.stranded = stranded
         self._hypervisor = "none"
 
     async def open(self) -> None:
         """Call once the node's records have been read."""
         self._replication.open()
+        await self._catalog.pool_records.open()
+        self._ownership.open()
+        self._fence.ownership = self._ownership
+        self.forecast.serve()
         self._hypervisor = (await trio.to_thread.run_sync(virtualisation, Host()))["kind"]
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._replication.run)
+            nursery.start_soon(keep_running, "publish VM records", self._catalog.run)
+            nursery.start_soon(keep_running, "give up VMs of other nodes", self._ownership.run)
+            nursery.start_soon(keep_running, "recover VMs of removed nodes", self.recovery.run)
             await self._run_engine()
 
     async def _run_engine(self) -> None:

@@ -56,7 +56,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import live_layers, migration, mirroring
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Move, Vm
+from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import image_file
@@ -425,7 +425,8 @@ class MigrationDestination:
         if arrival.goes_on:
             # A node that dies behind the record lets the guest go on when it is back.
             await trio.to_thread.run_sync((guest.directory / live_layers.MARK).touch)
-        vm = vm.model_copy(update=arrived)
+        generation = next_generation(arrival.offer.machine.current_generation())
+        vm = vm.model_copy(update=arrived | {"generation": generation})
         await self._inventory.modify(
             vm.id, lambda _: vm, store=partial(self._receipts.store, move.id)
         )

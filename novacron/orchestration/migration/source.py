@@ -65,7 +65,7 @@ from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import cpu_of
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Move, Vm, new_id
+from novacron.vm.spec import Move, Vm, new_id, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools, pools_of
@@ -536,7 +536,9 @@ class MigrationSource:
             await trio.sleep(RETRY_SECONDS)
 
     async def _take_back(self, arguments: Settle) -> None:
-        vm = await self._inventory.update(arguments.id, move=None)
+        # Above the generation that the destination may have given it.
+        generation = next_generation(self._inventory.machine(arguments.id).current_generation() + 1)
+        vm = await self._inventory.update(arguments.id, move=None, generation=generation)
         # Its QEMU may be gone by now, as after a restart of this host.
         stopped = arguments.stopped or vm.id not in self._power.guests
         await self._resume(vm, stopped=stopped)

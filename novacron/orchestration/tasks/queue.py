@@ -232,9 +232,14 @@ class Tasks:
             await self._records.apply(*changes)
         return bool(changes)
 
-    async def run(self, nursery: trio.Nursery, before: BeforeTask | None = None) -> None:
-        """Roll back what was interrupted, then start the waiting tasks."""
-        self._before = before
+    async def run(
+        self,
+        nursery: trio.Nursery,
+        before: BeforeTask | None = None,
+        undo: BeforeTask | None = None,
+    ) -> None:
+        """Roll back what was interrupted, then start the waiting tasks. *undo* precedes each undo step."""
+        self._before, self._rollbacks.before_step = before, undo
         for entry in list(self._entries.values()):
             if entry.task.state in ENDED:
                 await self._rollbacks.drop_stale_steps(entry)

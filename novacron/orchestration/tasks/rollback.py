@@ -28,6 +28,8 @@ class Rollbacks:
         self._save = save
         self._handlers: dict[str, UndoHandler] = {}
         self._safe_later: set[str] = set()
+        self.before_step: Callable[[Task], Awaitable[None]] | None = None
+        """If it raises, the step stays pending."""
 
     def register(self, kind: str, handler: UndoHandler, *, safe_later: bool) -> None:
         self._handlers[kind] = handler
@@ -77,6 +79,8 @@ class Rollbacks:
         """Why it failed; empty: it did not. Each reason is logged once, however often it is retried."""
         step = task.undo[-1]
         try:
+            if self.before_step is not None:
+                await self.before_step(task)
             if handler := self._handlers.get(step.kind):
                 return "", await handler(**step.arguments)
         except Exception as exc:

@@ -179,6 +179,12 @@ class Admission:
         finally:
             del self._starting[vm.id]
 
+    def check_host(self, vm: Vm) -> None:
+        """Raises VmError: this host could not run *vm* even if it were empty."""
+        check_receiver(vm, SPEC_VERSION, f"cannot run {vm.name}", "this node")
+        check_host(vm, self._settings.bridges)
+        self.check_size(vm)
+
     def check_new(self, name: str) -> None:
         """What can be refused before a new VM's spec is known, such as ahead of an upload.
 

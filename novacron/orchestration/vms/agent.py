@@ -62,6 +62,7 @@ class Agent:
         self._hypervisor = hypervisor
         self._power = power
         self._tasks = tasks
+        self._fence = fence
         self._autostart = Autostart(inventory, hypervisor, power, tasks, records, settings, fence)
         self._full: dict[str, tuple[float, int]] = {}
         """Machine id to when it last ran out of space, and how often it has."""
@@ -70,7 +71,7 @@ class Agent:
         """Start what is to run, then keep looking after it."""
         # Before tasks run: an interrupted one may want a VM that is about to be started.
         missing = await self._autostart.plan()
-        await self._tasks.run(nursery, partial(self._before_task, before_task))
+        await self._tasks.run(nursery, partial(self._before_task, before_task), self._confirm_owner)
         nursery.start_soon(self._autostart.start_all, missing)
         nursery.start_soon(self._give_space_back)
         nursery.start_soon(self._trim_logs)
@@ -87,7 +88,12 @@ class Agent:
             await self._power.wait_automatic_start(id)
             if (vm := self._inventory.machines.get(id)) and task.kind not in WITHOUT_POOL:
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
+        await self._confirm_owner(task)
         await then(task)
+
+    async def _confirm_owner(self, task: Task) -> None:
+        for id in task.holds:
+            await self._fence.confirm_owner(id)
 
     # --- Full disks ------------------------------------------------------------------------------
 

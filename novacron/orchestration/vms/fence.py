@@ -9,12 +9,19 @@ from novacron.vm.spec import Vm
 
 
 class Fence(Protocol):
-    """Keeps a VM with fail-over from running on two nodes. It lets every other VM pass."""
+    """Keeps a VM from running on two nodes."""
 
     def deadline(self, id: str, name: str) -> float | None:
         """Until when the VM may run here, in seconds of CLOCK_BOOTTIME; None: without limit.
 
         Raises VmUnavailableError: another node may run it.
+        """
+        ...
+
+    async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
+        """Call it before any VM is started or changed. It may replace an outdated record of the VM.
+
+        Raises VmError: the VM has gone to another node, or with *starting* that cannot be ruled out.
         """
         ...
 

@@ -53,6 +53,7 @@ class Inventory:
         self.unreadable: list[UnreadableRecord] = []
         """Stored VMs and images that cannot be read. Their files and names are not free."""
         self._writing = trio.Lock()
+        self._volume_subscribers: list[Callable[[str], Awaitable[None]]] = []
         self._newer: dict[str, dict[str, Any]] = {}
         """The records of a later release as it stored them, by id."""
         self._remote_names: Mapping[str, str] = {}
@@ -180,7 +181,16 @@ class Inventory:
           VmConflictError: its new name is taken.
         """
         async with self._writing:
-            return await self._write(change(self.machine(id)), store or self._records.apply)
+            before = self.machine(id)
+            vm = await self._write(change(before), store or self._records.apply)
+        if (vm.disks, vm.snapshots) != (before.disks, before.snapshots):
+            for changed in self._volume_subscribers:
+                await changed(vm.id)
+        return vm
+
+    def subscribe_volumes(self, changed: Callable[[str], Awaitable[None]]) -> None:
+        """:meth:`modify` awaits *changed* with the id of a VM whose disks or snapshots it has changed."""
+        self._volume_subscribers.append(changed)
 
     async def _write(self, vm: Vm, store: Store) -> Vm:
         before = self._machines.get(vm.id)

@@ -149,11 +149,14 @@ class Layers:
     async def _discard(self, step: DiscardOverlays) -> None:
         """An overlay that the guest has written to stays on record, and a task of its own merges it."""
         await self._free(step.id, {Volume(*one) for one in step.gone}, None, delete_only=True)
-        vm = self._inventory.machines.get(step.id)
-        if vm is not None and await self._has_unmerged(vm):
-            await self.merge_later(vm, ())
+        if (vm := self._inventory.machines.get(step.id)) is not None:
+            await self.merge_if_needed(vm)
 
     # --- Merging ---------------------------------------------------------------------------------
+
+    async def merge_if_needed(self, vm: Vm) -> None:
+        if await self._has_unmerged(vm):
+            await self.merge_later(vm, ())
 
     async def merge_later(self, vm: Vm, discarded: Iterable[tuple[str, str]]) -> None:
         """:meth:`tidy` as a task of its own, after the one that holds *vm*."""

@@ -18,6 +18,7 @@ from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.locks import locked_volume
 from novacron.orchestration.vms.ports import check_forwarding
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
@@ -129,6 +130,7 @@ class Power:
           VmUnavailableError: QEMU is missing, or refused it; says why.
         """
         with self._launch(machine), contextlib.ExitStack() as reserved:
+            machine = await self._confirmed(machine)
             await self._admission.admit(machine, Purpose.START, saved_memory=incoming)
             reserved.enter_context(self._admission.reserving(machine))
             if not incoming:
@@ -141,6 +143,21 @@ class Power:
         if machine.restart_needed and saved is machine:
             await self._inventory.update(machine.id, restart_needed=False)
         return guest
+
+    async def _confirmed(self, vm: Vm) -> Vm:
+        """*vm* once it is known to be this node's, with its image locks back if a fail-over left them off."""
+        saved = self._inventory.machines.get(vm.id)
+        await self._fence.confirm_owner(vm.id, starting=True)
+        if saved is not None:
+            # It raises if the VM was given up meanwhile.
+            current = self._inventory.machine(vm.id)
+            vm = current if saved is vm else vm
+        if vm.taken is None or vm.taken.locks or await locked_volume(self._pools, vm):
+            return vm
+        taken = vm.taken.model_copy(update={"locks": True})
+        is_saved = self._inventory.machines.get(vm.id) is vm
+        updated = await self._inventory.update(vm.id, taken=taken)
+        return updated if is_saved else vm.model_copy(update={"taken": taken})
 
     async def make_bootable(self, machine: Vm) -> Vm:
         """*machine* with a machine type that this host's QEMU has, which is saved. Only for a guest that
@@ -171,6 +188,7 @@ class Power:
         Raises as :meth:`start`, but for what it does not take.
         """
         with self._launch(machine):
+            machine = await self._confirmed(machine)
             qemu = (await self._hypervisor.facts()).qemu
             # No guest sees this hardware, and this QEMU may lack the VM's own.
             machine_type = bootable_machine_type(qemu, machine.machine_type)

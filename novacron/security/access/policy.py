@@ -84,6 +84,7 @@ RULES: dict[str, Rule] = {
             "restore",
             "clone",
             "migrate",
+            "recover",
             "disk.add",
             "disk.resize",
             "disk.remove",
@@ -202,6 +203,7 @@ RULES: dict[str, Rule] = {
     "peers.rest": Rule(None, node=True),
     # A call that another node was asked for. The one that answers judges the caller and records what is
     # done as if he had asked there: these say only that nodes may pass calls on.
+    "vm.obstacles": Rule(None, node=True),
     "operation.call": Rule(None, node=True),
     "operation.stream": Rule(None, node=True),
 }

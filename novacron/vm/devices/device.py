@@ -107,7 +107,7 @@ def with_failover_options(vm: Vm, node: dict[str, Any]) -> dict[str, Any]:
     if vm.on_node_loss == "restart":
         # A fenced host would still write out its page cache.
         node["cache"] = {"direct": True}
-    if vm.taken is not None:
+    if vm.taken is not None and not vm.taken.locks:
         # The previous QEMU has stopped, but keeps its locks while its host is unavailable.
         node["file"]["locking"] = "off"
     return node

@@ -186,11 +186,29 @@ class PoolDriver(ABC):
     async def delete_vm_if_empty(self, vm_id: str) -> None:
         """Delete what :meth:`create_vm` made, unless the VM has anything in it."""
 
+    # --- Records ---------------------------------------------------------------------------------
+
+    @abstractmethod
+    async def read_records(self, vm_id: str) -> dict[str, bytes]:
+        """What each node has stored about a VM, by node id. No QEMU can change these."""
+
+    @abstractmethod
+    async def write_record(self, vm_id: str, node: str, content: bytes) -> None:
+        """Create or atomically replace the record of one node. It may use the pool's reserve."""
+
+    @abstractmethod
+    async def delete_records(self, vm_id: str, node: str | None = None) -> None:
+        """That of one node, or all. Harmless if there is none."""
+
     # --- QEMU ------------------------------------------------------------------------------------
 
     @abstractmethod
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
         """Make sure that another process can open a disk volume. *guest*: the QEMU that has it open."""
+
+    @abstractmethod
+    async def is_locked(self, name: str) -> bool:
+        """Whether a QEMU process on any host holds a lock on the volume."""
 
     @abstractmethod
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:

@@ -56,6 +56,7 @@ LINES = {
     "vm import": ["./{who}.tar --name {who}-again"],
     "vm edit": ["nothing --memory 1G"],
     "vm migrate": ["nothing --to other"],
+    "vm recover": ["nothing"],
     "vm exec": ["nothing true"],
     "vm port": ["nothing 22"],
     "vm disk add": ["nothing data 1M"],

@@ -122,9 +122,46 @@ class ReleasedName(Answer):
     vms: list[FormerHolder]
 
 
+class VmFate(Answer):
+    """What becomes of a VM of a removed node."""
+
+    id: str
+    name: str
+    fate: Literal["restarts", "recoverable", "lost"] = Field(
+        description="restarts: on another node that has room. recoverable: by `vm.recover`."
+    )
+    why: str = Field(description="Why it is lost; else empty.")
+
+
+class VmForecast(Answer):
+    """What the loss of its node would mean for a VM with fail-over."""
+
+    id: str
+    name: str
+    restarts_on: str | None = Field(description="The node that would take it; null: none.")
+    why: str = Field(description="Why none would; else empty.")
+
+
+class NodeLoss(Answer):
+    """What the loss of one node would mean."""
+
+    node_id: str
+    name: str
+    keeps_quorum: bool = Field(description="Whether the other voters would have a quorum.")
+    vms_without_failover: int = Field(description="These would wait for the node.")
+    vms: list[VmForecast] = Field(description="Its VMs with fail-over.")
+
+
+class LossForecast(Answer):
+    """The loss of each node that is up, one at a time."""
+
+    nodes: list[NodeLoss]
+
+
 class RemovedNode(Answer):
     """A node that was removed from the cluster."""
 
     node_id: str
     name: str
     vms: list[str] = Field(description="Names of its VMs that no other node has taken over so far.")
+    fates: list[VmFate] = Field([], description="Those of them that the cluster has a record of.")

@@ -119,6 +119,9 @@ class VmSummary(_ListedSettings):
     last_exit: str | None = Field(description="How it ended last, in a sentence.")
     cpu_percent: float | None = Field(None, description="Recent use; 100 is one processor.")
     node: str = Field("", description="Name of the node that it is on.")
+    stranded: bool = Field(
+        False, description="Whether no running node has it; `why` then says what it waits for."
+    )
     pending_rollback: str = Field(
         "", description="The failed task that is not rolled back yet, and why; else empty."
     )

@@ -22,7 +22,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableErr
 from novacron.vm.spec import Image
 from novacron.vm.storage import block_nodes, qemu_img
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import block_jobs, chains, files, merging, qcow2
+from novacron.vm.storage.directory import block_jobs, chains, files, merging, qcow2, records
 from novacron.vm.storage.driver import (
     Capabilities,
     PoolDriver,
@@ -277,6 +277,24 @@ class DirectoryDriver(PoolDriver):
             raise ValueError(f"{vm_id!r} is no id")
         return self.pool.place(directory_of(vm_id))
 
+    # --- Records ---------------------------------------------------------------------------------
+
+    async def read_records(self, vm_id: str) -> dict[str, bytes]:
+        found = await self._pools.in_thread(self.pool, partial(records.read, vm_id=vm_id))
+        if not found:
+            # An empty mount point has none either.
+            await self._pools.require_present([self.pool.name])
+        return found
+
+    async def write_record(self, vm_id: str, node: str, content: bytes) -> None:
+        await self._pools.require_present([self.pool.name])
+        write = partial(records.write, vm_id=vm_id, node=node, content=content)
+        await self._pools.in_thread(self.pool, write)
+
+    async def delete_records(self, vm_id: str, node: str | None = None) -> None:
+        await self._pools.require_present([self.pool.name])
+        await self._pools.in_thread(self.pool, partial(records.delete, vm_id=vm_id, node=node))
+
     # --- QEMU ------------------------------------------------------------------------------------
 
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
@@ -292,6 +310,11 @@ class DirectoryDriver(PoolDriver):
                 "backing-file": os.path.basename(link.header.backing),
             }
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
+
+    async def is_locked(self, name: str) -> bool:
+        return await self._pools.in_thread(
+            self.pool, lambda pool: qcow2.is_in_use(pool.place(name))
+        )
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         file = {"driver": "file", "filename": str(self.pool.place(name)), "discard": "unmap"}

@@ -1,0 +1,58 @@
+"""``novacron vm recover``."""
+
+from __future__ import annotations
+
+import argparse
+
+from novacron.cli.actions import add_node_action, add_task_options, part
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import Subparsers
+from novacron.cli.task_progress import Task, Work, with_notes
+from novacron.cli.times import clock
+
+
+def register(actions: Subparsers) -> None:
+    parser = add_node_action(
+        actions,
+        "recover",
+        recover_vm,
+        "run a dead node's VM on another node",
+        "Run a VM of a node that is down on another node, from a shared pool or from its replica. The\n"
+        "guest boots as after a power cut. Its old node must be removed, or confirmed to be off; if that\n"
+        "node returns, it gives the VM up.",
+        [
+            ("novacron vm recover db --on node-b", "after `novacron node remove` of its node"),
+            ("novacron vm recover db --on node-b --node-is-off", "its node may return later"),
+        ],
+    )
+    parser.add_argument("name", metavar="NAME", help="the VM")
+    parser.add_argument(
+        "--on", dest="at_node", metavar="NODE", help="the node to run it on (default: this one)"
+    )
+    parser.add_argument(
+        "--node-is-off",
+        action="store_true",
+        help="confirm that the VM's host is powered off; two copies would destroy its disks",
+    )
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--no-start", action="store_true", help="leave it stopped")
+    choice.add_argument(
+        "--forget", action="store_true", help="only take it off the list, and leave its files"
+    )
+    add_task_options(parser)
+
+
+def recover_vm(args: argparse.Namespace) -> int:
+    def said(task: Task) -> str:
+        result, name = task["result"], cell(task["subject"])
+        if args.forget:
+            return f"{name} is no longer listed; its files are untouched"
+        line = f"{name} {'runs' if result['running'] else 'is stopped'} on {cell(result['node'])}"
+        if result["copied_at"]:
+            line += f", from its replica of {clock(result['copied_at'], precise=True)}"
+        return with_notes(line, task)
+
+    path = f"cluster/vms/{part(args.name)}/recover"
+    body = {"node_is_off": args.node_is_off, "start": not args.no_start, "forget": args.forget}
+    with Work(args) as work:
+        return work.carry_out([lambda client: client.post(path, body)], said)

@@ -1,0 +1,84 @@
+"""The records of VMs in their shared pool, where they stay current without a quorum.
+
+Each node that has had a VM writes a file of its own, so no node can overwrite what another has written.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from pydantic import ValidationError
+
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.catalog.records import VmRecord
+from novacron.orchestration.stored_records import load_records
+from novacron.vm.spec import Stored
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.catalog")
+
+KIND: Final = "pool_record"
+
+
+class _Written(Stored):
+    """Saved before the file. So a file that is newer shows that the data directory was restored."""
+
+    id: str
+    pool: str
+    changed_at: float
+
+
+class PoolRecords:
+    def __init__(self, node: str, records: HostRecords, pools: Pools) -> None:
+        self._node = node
+        self._records = records
+        self._pools = pools
+        self._written: dict[str, _Written] = {}
+
+    async def open(self) -> None:
+        written, _ = await load_records(self._records, KIND, _Written, "pool record")
+        self._written = {one.id: one for one in written}
+
+    def is_shared(self, pool: str) -> bool:
+        return any(one.name == pool and one.shared for one in self._pools.all())
+
+    def written(self) -> list[str]:
+        """The ids of the VMs that this node has a file for."""
+        return list(self._written)
+
+    def pool_of(self, id: str) -> str:
+        return self._written[id].pool if id in self._written else ""
+
+    def remembers(self, id: str, record: VmRecord) -> bool:
+        """Whether this data directory has written *record*, or a later one."""
+        return id in self._written and self._written[id].changed_at >= record.changed_at
+
+    async def read(self, id: str, pool: str) -> list[VmRecord]:
+        """Those of all nodes, oldest first. Raises VmError: the pool is absent."""
+        found = []
+        for node, body in (await driver_for(self._pools, pool).read_records(id)).items():
+            try:
+                found.append(VmRecord.model_validate_json(body))
+            except ValidationError:
+                log.warning("ignoring the damaged record of node %s in the pool %s", node, pool)
+        return sorted(found, key=lambda record: record.order)
+
+    async def write(self, id: str, pool: str, record: VmRecord) -> None:
+        """Raises VmError, DatabaseError."""
+        if id in self._written and record.changed_at <= self._written[id].changed_at:
+            # The clock was set back.
+            record = record.model_copy(update={"changed_at": self._written[id].changed_at + 0.001})
+        written = _Written(id=id, pool=pool, changed_at=record.changed_at)
+        await self._records.apply(Put(KIND, id, None, written.model_dump_json()))
+        self._written[id] = written
+        body = record.model_dump_json().encode()
+        await driver_for(self._pools, pool).write_record(id, self._node, body)
+
+    async def remove(self, id: str, pool: str, *, of_all_nodes: bool) -> None:
+        node = None if of_all_nodes else self._node
+        await driver_for(self._pools, pool).delete_records(id, node)
+        if id in self._written:
+            await self._records.apply(Remove(KIND, id))
+            self._written.pop(id, None)

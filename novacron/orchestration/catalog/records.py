@@ -1,0 +1,112 @@
+"""The records of the VM catalog."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from pydantic import Field, ValidationError
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.state.store import LARGEST_VALUE
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Image, Vm
+
+_PRIVATE: Final = {"user_data": "", "ssh_keys": [], "append": ""}
+
+
+class VmRecord(SharedRecord):
+    """A VM as its node last saved it. The key is the VM's id."""
+
+    name: str
+    node: str
+    """The id of its node."""
+    node_name: str
+    generation: int = 0
+    """See :meth:`novacron.vm.spec.Vm.current_generation`."""
+    changed_at: float = 0.0
+    """Seconds since the epoch, by the clock of its node."""
+    spec: dict[str, Any]
+    """The stored VM. It is parsed only when needed, because every node holds every record."""
+    images: list[dict[str, Any]] = Field(default_factory=list)
+    """Its kernel and initrd."""
+    obstacle: str = ""
+    """Why no other node can run it; empty: one can."""
+    holder: str = ""
+    """The id of the node that has its replica."""
+    pool_ids: dict[str, str] = Field(default_factory=dict)
+    pool_stamps: dict[str, str] = Field(default_factory=dict)
+    """Both tell the VM's shared pools from others of the same name."""
+    abridged: bool = False
+    """Whether its snapshots are left out, because they exceed what the shared state stores."""
+    missing: bool = False
+    """Whether its node has no record of it, as after its data directory was restored from a backup."""
+
+    def vm(self) -> Vm:
+        """Raises VmUnavailableError."""
+        try:
+            return Vm.model_validate(self.spec)
+        except ValidationError as exc:
+            raise VmUnavailableError(
+                f"cannot read the spec of {self.name}",
+                why=exc.errors(include_input=False)[0]["msg"],
+                remedy="upgrade this node",
+            ) from exc
+
+    def boot_images(self) -> tuple[Image, ...]:
+        return tuple(map(Image.model_validate, self.images))
+
+    @property
+    def fails_over(self) -> bool:
+        return self.spec.get("on_node_loss") == "restart"
+
+    @property
+    def replicated(self) -> bool:
+        return bool(self.spec.get("replicate_seconds"))
+
+    @property
+    def destination(self) -> tuple[str, str] | None:
+        """The id and name of the node that a migration was handing it over to."""
+        move = self.spec.get("move")
+        return (move["node"], move["node_name"]) if move and move["state"] == "leaving" else None
+
+    @property
+    def order(self) -> tuple[int, float]:
+        """Greater for the newer of two records of one VM."""
+        return self.generation, self.changed_at
+
+    def says_the_same(self, other: VmRecord | None) -> bool:
+        fields = VmRecord.model_fields.keys() - {"changed_at"}
+        return other is not None and all(getattr(self, f) == getattr(other, f) for f in fields)
+
+    def for_shared_state(self) -> VmRecord:
+        """Without the secrets of a VM that no other node can run: every node reads the shared state."""
+        record = self
+        if self.obstacle:
+            spec = self.spec | _PRIVATE
+            spec["snapshots"] = [
+                one | {"hardware": one["hardware"] and one["hardware"] | {"append": ""}}
+                for one in spec["snapshots"]
+            ]
+            record = self.model_copy(update={"spec": spec})
+        if record.spec["snapshots"] and len(record.model_dump_json().encode()) > LARGEST_VALUE:
+            short = {"spec": record.spec | {"snapshots": []}, "abridged": True}
+            record = record.model_copy(update=short)
+        return record
+
+
+class Takeover(SharedRecord):
+    """Tells a node that returns that one of its VMs was recovered elsewhere. It outlives the VM, and that
+    node deletes it. The key is :func:`takeover_key`."""
+
+    generation: int
+    """The VM's after the recovery."""
+    node_name: str
+    """Where it was recovered."""
+
+
+VMS: Final = Collection("vms", VmRecord)
+TAKEOVERS: Final = Collection("vm-takeovers", Takeover)
+
+
+def takeover_key(node: str, vm_id: str) -> str:
+    return f"{node}/{vm_id}"

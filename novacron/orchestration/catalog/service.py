@@ -1,0 +1,396 @@
+"""Keeps the records of this node's VMs current, in the shared state and in shared pools.
+
+The node's own database stays the truth about its VMs, so they need no quorum. A record of a later generation
+is never overwritten: the VM has gone to another node since.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.database.host_records import HostRecords
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.pool_records import PoolRecords
+from novacron.orchestration.catalog.records import VMS, VmRecord
+from novacron.orchestration.catalog.settling import settle
+from novacron.orchestration.containment import contained, keep_running
+from novacron.orchestration.events import Events
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.survival import obstacle
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Vm
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.transfer import owned_pools
+from novacron.vm.versions import SPEC_VERSION
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.component import State
+    from novacron.cluster.state.service import Service
+
+log = logging.getLogger("novacron.catalog")
+
+RETRY_SECONDS: Final = 5.0
+CONCURRENT_POOL_WRITES: Final = 4
+POOL_WRITE_SECONDS: Final = 15.0
+"""How long a task waits for the pool's record before it goes on without."""
+
+
+class Catalog:
+    """
+    Args:
+      holder: Gives the id of the node that has the replica of a VM.
+    """
+
+    def __init__(
+        self,
+        own: Node,
+        records: HostRecords,
+        events: Events,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        peers: Peers,
+        holder: Callable[[str], str],
+        state: State | None,
+    ) -> None:
+        self._own = own
+        self._records = records
+        self._events = events
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self._peers = peers
+        self._holder = holder
+        self._state = state
+        self.pool_records = PoolRecords(own.id, records, pools)
+        self._service: Service | None = None
+        self.collections: Collections | None = None
+        self.connected = trio.Event()
+        """Set once there are :attr:`collections`: never on a node that has not known another."""
+        self._latest: dict[str, VmRecord] = {}
+        """What was last built for each VM, until its departure is dealt with."""
+        self._in_pool: dict[str, VmRecord] = {}
+        self._pool_locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._pool_errors: dict[str, str] = {}
+        self._outdated: set[str] = set()
+        self._update_wanted = trio.Event()
+        self._pending: set[str] = set()
+        """The VMs whose pool has to be looked at, which must not delay the shared state."""
+        self._wanted = trio.Event()
+        inventory.subscribe_volumes(self._volumes_changed)
+
+    def view(self) -> Mapping[str, VmRecord]:
+        """All VMs of the cluster by id, as far as this node knows. Live, and may be stale."""
+        return {} if self.collections is None else self.collections.view(VMS)
+
+    async def service(self) -> Service:
+        """Raises VmUnavailableError: this node has never known another."""
+        if self.expects_state():
+            with trio.move_on_after(RETRY_SECONDS):
+                await self.connected.wait()
+        if self._service is None:
+            raise VmUnavailableError(
+                "this node has no records of other nodes' VMs",
+                why="it is in no cluster",
+                remedy="`novacron cluster status` shows its state",
+            )
+        return self._service
+
+    def expects_state(self) -> bool:
+        return self._state is not None and not self._state.is_standalone
+
+    async def wait_synchronized(self) -> None:
+        """Return once the view has been current in this run of the node."""
+        await self.connected.wait()
+        assert self.collections is not None
+        await self.collections.synchronized.wait()
+
+    def is_removed(self, node: str) -> bool:
+        """Whether the node with this id is known to be gone for good."""
+        return self._service is not None and node in self._service.network.members.removed
+
+    def name_of(self, node: str) -> str:
+        """Also of a removed node."""
+        if node == self._own.id:
+            return self._own.name
+        if known := next((one.name for one in self._peers.all() if one.id == node), ""):
+            return known
+        return self._service.network.members.name_of(node) if self._service else node[:8]
+
+    def describe(self, vm: Vm) -> VmRecord:
+        """The whole record of a VM of this node."""
+        images, holder = self._inventory.images, self._holder(vm.id)
+        why = obstacle(vm, images, self._pools.all())
+        if vm.replicate_seconds and not holder:
+            why = "no other node has a replica of it"
+        shared = [one for one in self._pools.all() if one.shared and one.name in owned_pools(vm)]
+        boot_images = [images[id] for id in (vm.kernel, vm.initrd) if id and id in images]
+        return VmRecord(
+            name=vm.name,
+            node=self._own.id,
+            node_name=self._own.name,
+            generation=vm.current_generation(),
+            changed_at=time.time(),
+            spec=vm.model_dump(mode="json"),
+            images=[image.model_dump(mode="json") for image in boot_images],
+            obstacle=why,
+            holder=holder,
+            pool_ids={pool.name: self._pools.status(pool).id for pool in shared},
+            pool_stamps={pool.name: self._pools.stamp(pool) for pool in shared},
+        )
+
+    # --- Following changes -------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_running, "follow the changes of VMs", self._follow_events)
+            nursery.start_soon(keep_running, "save VM records in pools", self._work)
+            nursery.start_soon(self._update_always)
+            if self._state is None:
+                return
+            self._service = await self._state.wait_started()
+            collections = self.collections = self._service.collections
+            collections.subscribe(VMS, self._record_changed)
+            collections.subscribe_reload(self._all_changed)
+            self.connected.set()
+            self._all_changed()
+            try:
+                await trio.sleep_forever()
+            finally:
+                collections.unsubscribe(self._record_changed)
+                collections.unsubscribe(self._all_changed)
+
+    async def _follow_events(self) -> None:
+        position = 0
+        while True:
+            if self._events.lost(position):
+                self._all_changed()
+            else:
+                for id in {event.subject for event in self._events.since(position, "vm", None)}:
+                    self._changed(id)
+            position = self._events.number - 1
+            await self._events.wait_past(position)
+
+    def _all_changed(self) -> None:
+        own = {id for id, record in self.view().items() if record.node == self._own.id}
+        for id in {*own, *self._inventory.machines, *self._latest, *self.pool_records.written()}:
+            self._changed(id)
+
+    def _record_changed(self, id: str) -> None:
+        record = self.view().get(id)
+        if id in self._inventory.machines or (record is not None and record.node == self._own.id):
+            self._changed(id)
+
+    def _changed(self, id: str) -> None:
+        self._outdated.add(id)
+        self._update_wanted.set()
+
+    async def _update_always(self) -> None:
+        while True:
+            while self._outdated:
+                with contained("update a VM's record", id := self._outdated.pop()):
+                    self._update(id)
+                await trio.lowlevel.checkpoint()
+            self._update_wanted = trio.Event()
+            await self._update_wanted.wait()
+
+    def _update(self, id: str) -> None:
+        vm = self._inventory.machines.get(id)
+        if vm is not None:
+            if not _is_publishable(vm):
+                return
+            if self.collections is not None:
+                self._latest[id] = self.describe(vm)
+                self._publish(id, partial(self._updated, id))
+            if not self.pool_records.is_shared(vm.pool):
+                return
+        self._pending.add(id)
+        self._wanted.set()
+
+    def _publish(self, id: str, change: Callable[[VmRecord | None], VmRecord | None]) -> None:
+        assert self.collections is not None
+        known = self.view().get(id)
+        if change(known) is not known:
+            self.collections.publish(VMS, id, change)
+
+    def _updated(self, id: str, old: VmRecord | None) -> VmRecord | None:
+        latest = self._latest.get(id)
+        if latest is None or id not in self._inventory.machines:
+            return old
+        if old is not None and old.node != self._own.id and old.generation >= latest.generation:
+            return old
+        new = latest.for_shared_state()
+        return old if new.says_the_same(old) else new
+
+    async def _work(self) -> None:
+        failed: set[str] = set()
+
+        async def work_off(ids: set[str]) -> None:
+            while ids:
+                if not await self._reconcile(id := ids.pop()):
+                    failed.add(id)
+
+        while True:
+            with trio.move_on_after(RETRY_SECONDS if failed else float("inf")):
+                await self._wanted.wait()
+            self._wanted = trio.Event()
+            ids, self._pending = self._pending | failed, set()
+            failed.clear()
+            async with trio.open_nursery() as nursery:
+                for _ in range(min(len(ids), CONCURRENT_POOL_WRITES)):
+                    nursery.start_soon(work_off, ids)
+
+    async def _reconcile(self, id: str) -> bool:
+        """False: it has to be tried again."""
+        try:
+            if id in self._inventory.machines:
+                await self.save_in_pool(id)
+            elif self._tasks.busy(id):
+                # It is being recovered here, or its departure is not complete.
+                with trio.move_on_after(RETRY_SECONDS / 5):
+                    for task in self._tasks.active(id)[:1]:
+                        await self._tasks.ended(task.id)
+                        return await self._reconcile(id)
+                return False
+            else:
+                await self._release(id)
+        except (NovaCronError, OSError) as exc:
+            if self._pool_errors.get(id) != str(exc):
+                log.warning("cannot update a VM's record in its pool: %s", exc, extra={"vm": id})
+            self._pool_errors[id] = str(exc)
+            return False
+        self._pool_errors.pop(id, None)
+        return True
+
+    # --- Shared pools ------------------------------------------------------------------------------
+
+    async def _volumes_changed(self, id: str) -> None:
+        """The task waits, so that the pool's record names a volume before the guest writes to it."""
+        with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
+            if id in self._inventory.machines:
+                await self._reconcile(id)
+
+    async def save_in_pool(self, id: str) -> None:
+        """Bring the VM's record in its shared pool up to date, if it has one. Raises VmError."""
+        vm = self._inventory.machines.get(id)
+        if vm is None or not _is_publishable(vm) or not self.pool_records.is_shared(vm.pool):
+            return
+        if absent := self._pools.absent([vm.pool]):
+            raise absent.with_traceback(None)
+        async with self._pool_locks[id]:
+            if id not in self._in_pool and not await self._compare_with_pool(vm):
+                return
+            if (vm := self._inventory.machines.get(id)) is None:
+                return
+            record = self._latest[id] = self.describe(vm)
+            if not record.says_the_same(self._in_pool.get(id)):
+                self._in_pool.pop(id, None)
+                await self.pool_records.write(id, vm.pool, record)
+                self._in_pool[id] = record
+
+    async def catch_up(self, id: str) -> None:
+        """Before a VM is used: its pool may have a newer record than a restored data directory."""
+        vm = self._inventory.machines.get(id)
+        if vm is not None and id not in self._in_pool:
+            async with self._pool_locks[id]:
+                await self._compare_with_pool(vm)
+
+    async def _compare_with_pool(self, vm: Vm) -> bool:
+        """False: the VM has gone to another node."""
+        found = await self.pool_records.read(vm.id, vm.pool)
+        vm = self._inventory.machines.get(vm.id, vm)
+        if vm.id in self._in_pool:
+            return True
+        if not found or found[-1].generation < vm.current_generation():
+            return True
+        newest = found[-1]
+        if newest.node != self._own.id:
+            return newest.generation == vm.current_generation()
+        if self.pool_records.remembers(vm.id, newest):
+            self._in_pool[vm.id] = newest
+            return True
+        # Starting from the older record would write into the backing file of a later snapshot.
+        later, _ = await settle(self._pools, newest.vm().model_copy(update={"name": vm.name}))
+        if self._inventory.machines.get(vm.id) is vm:
+            with trio.CancelScope(shield=True):
+                await self._records.apply(self._inventory.to_record(later))
+                self._inventory.cache(later)
+                await self.pool_records.write(vm.id, vm.pool, self.describe(later))
+            log.warning("a VM continues from its newer record in the pool", extra={"vm": vm.name})
+        return True
+
+    # --- VMs that are not here ---------------------------------------------------------------------
+
+    async def _release(self, id: str) -> None:
+        """Deal with the records of a VM that this node does not have. They go only if its disks have."""
+        if any(record.id == id for record in self._inventory.unreadable):
+            return
+        known = self.view().get(id)
+        departed = self._latest.get(id)
+        record = departed or (known if known and known.node == self._own.id else None)
+        pool = record.spec["pool"] if record else self.pool_records.pool_of(id)
+        has_disks, newer = await self._look_in_pool(id, pool) if pool else (False, None)
+        if id in self._inventory.machines:
+            return
+        self._latest.pop(id, None)
+        self._in_pool.pop(id, None)
+        self._pool_locks.pop(id, None)
+        if record is None or self.collections is None:
+            return
+        successor: VmRecord | None = None
+        if newer is not None and newer.generation > record.generation:
+            successor = newer.for_shared_state()
+        elif record.destination and record.destination[0] != self._own.id:
+            # Until the destination publishes it, which an older release never does.
+            node, name = record.destination
+            moved = {"node": node, "node_name": name, "spec": record.spec | {"move": None}}
+            successor = record.model_copy(update=moved).for_shared_state()
+        elif has_disks or (departed is None and record.holder):
+            successor = record.model_copy(update={"missing": True}).for_shared_state()
+
+        def change(old: VmRecord | None) -> VmRecord | None:
+            if old is None or old.node != self._own.id or id in self._inventory.machines:
+                return old
+            if old.generation > record.generation:
+                return old  # A recovery has brought it back.
+            return old if successor and successor.says_the_same(old) else successor
+
+        # Also while the view lacks the record, whose publication may be under way.
+        if departed is not None:
+            self.collections.publish(VMS, id, change)
+        else:
+            self._publish(id, change)
+
+    async def _look_in_pool(self, id: str, pool: str) -> tuple[bool, VmRecord | None]:
+        """Whether the VM's disks are there, and the newest record if another node wrote it. Removes the
+        files that say nothing any more."""
+        if all(one.name != pool for one in self._pools.all()):
+            return True, None
+        await self._pools.require_present([pool])
+        has_disks = await driver_for(self._pools, pool).has_vm(id)
+        await self._pools.require_present([pool])
+        if not self.pool_records.is_shared(pool):
+            return has_disks, None
+        async with self._pool_locks[id]:
+            found = await self.pool_records.read(id, pool) if has_disks else []
+            newer = found[-1] if found and found[-1].node != self._own.id else None
+            if id not in self._inventory.machines and (newer or not has_disks):
+                await self.pool_records.remove(id, pool, of_all_nodes=not has_disks)
+        return has_disks, newer
+
+
+def _is_publishable(vm: Vm) -> bool:
+    """An arriving VM is still the source's. This release would drop fields of a later one's spec."""
+    arriving = vm.move is not None and vm.move.state == "arriving"
+    return not arriving and vm.spec_version <= SPEC_VERSION

@@ -1,0 +1,299 @@
+"""What the loss of a node would mean for its VMs, by the capacity that the other nodes have now.
+
+Each node says what it lacks for a VM, such as a pool or a bridge. The node that is asked then places the VMs
+one after the other, as a fail-over does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import VmRecord
+from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.failover.fence import ClusterFence
+from novacron.orchestration.failover.hosted import STOPPED_REPLICA
+from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbour, Neighbours
+from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.hosts.status import HostStatus
+from novacron.orchestration.hosts.vm_list import RUNNING_STATES
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.peers import Peers, UnknownRequestError
+from novacron.orchestration.pools.proofs import SharingProofs
+from novacron.orchestration.scheduler.baseline import possible_features
+from novacron.orchestration.scheduler.candidates import fleet, host_of, need_of_listed
+from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.service import Machines
+from novacron.orchestration.vms.survival import obstacle
+from novacron.placement.hosts import Need
+from novacron.placement.processors import features
+from novacron.placement.rules import lacking
+from novacron.record import Record
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.images import image_file
+from novacron.vm.storage.pools import Pools
+
+OBSTACLES_SECONDS: Final = 2 * PATIENCE
+
+
+class ObstaclesRequest(PeerMessage):
+    nodes: tuple[str, ...] = ()
+    """Only for the VMs of the nodes with these ids; empty: of all."""
+
+
+class Obstacles(PeerMessage):
+    by_vm: dict[str, str] = {}  # noqa: RUF012
+    """Why the node could not take a VM with fail-over even if it had room, by id."""
+    for_all: str = ""
+    """Why it could take none."""
+
+
+OBSTACLES: Final = PeerCall("vm.obstacles", ObstaclesRequest, Obstacles)
+
+
+class Survivor(Record):
+    """A node that is up."""
+
+    status: HostStatus
+    vms: Sequence[JsonObject]
+    obstacles: Obstacles
+
+
+class Outcome(Record):
+    node: str = ""
+    """The name of the node that would take the VM."""
+    why: str = ""
+    """Why none would."""
+
+
+class Forecast:
+    """
+    Args:
+      refusals: Gives the reasons why this node has failed to take VMs, by id.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        pools: Pools,
+        admission: Admission,
+        machines: Machines,
+        fence: ClusterFence,
+        host: OwnHost,
+        neighbours: Neighbours,
+        peers: Peers,
+        proofs: SharingProofs,
+        refusals: Callable[[], Mapping[str, str]],
+        fill_to: float,
+    ) -> None:
+        self._catalog = catalog
+        self._pools = pools
+        self._admission = admission
+        self._machines = machines
+        self._fence = fence
+        self._host = host
+        self._neighbours = neighbours
+        self._peers = peers
+        self._proofs = proofs
+        self._refusals = refusals
+        self._fill_to = fill_to
+
+    def serve(self) -> None:
+        OBSTACLES.serve(self._peers, self._obstacles)
+
+    async def losses(self, voters: Mapping[str, bool]) -> list[JsonObject]:
+        """The loss of each node that is up. *voters*: whether each serves, by id."""
+        survivors = await self.survivors(await self._neighbours.look(), ())
+        found = []
+        for lost in sorted(survivors, key=lambda one: one.status.name.lower()):
+            serving = sum(serves for id, serves in voters.items() if id != lost.status.id)
+            keeps_quorum = not voters or 2 * serving > len(voters)
+            vms = [vm for vm in lost.vms if vm.get("on_node_loss") == "restart"]
+            outcomes = {vm["id"]: Outcome(why=vm["exposed"]) for vm in vms if vm.get("exposed")}
+            rest = [vm for vm in vms if vm["id"] not in outcomes]
+            if keeps_quorum:
+                outcomes |= await self.place(rest, [one for one in survivors if one is not lost])
+            else:
+                why = f"the other voters have no quorum without {lost.status.name}"
+                outcomes |= {vm["id"]: Outcome(why=why) for vm in rest}
+            found.append(
+                {
+                    "node_id": lost.status.id,
+                    "name": lost.status.name,
+                    "keeps_quorum": keeps_quorum,
+                    "vms_without_failover": len(lost.vms) - len(vms),
+                    "vms": [
+                        {
+                            "id": vm["id"],
+                            "name": vm["name"],
+                            "restarts_on": outcomes[vm["id"]].node or None,
+                            "why": outcomes[vm["id"]].why,
+                        }
+                        for vm in vms
+                    ],
+                }
+            )
+        return found
+
+    async def survivors(
+        self, neighbours: Sequence[Neighbour], lost: Collection[str]
+    ) -> list[Survivor]:
+        """This node and those that answer, with what they lack for the VMs of the nodes *lost*, or of all."""
+        request = ObstaclesRequest(nodes=tuple(lost))
+        up = [one for one in neighbours if one.state == "answers"]
+        answers: dict[str, Obstacles] = {}
+
+        async def ask(node: str) -> None:
+            answers[node] = Obstacles(for_all="it does not answer")
+            with contextlib.suppress(NovaCronError), trio.move_on_after(OBSTACLES_SECONDS):
+                try:
+                    answers[node] = await OBSTACLES.call(self._peers, node, request)
+                except UnknownRequestError:
+                    # An older release takes VMs over too; only its capacity is known.
+                    answers[node] = Obstacles()
+
+        async with trio.open_nursery() as nursery:
+            for one in up:
+                nursery.start_soon(ask, one.node.id)
+            obstacles = await self._obstacles("", request)
+        return [
+            Survivor(await self._host.status(), self._machines.list(), obstacles),
+            *(
+                Survivor(one.host, list(one.machines), answers[one.node.id])
+                for one in up
+                if one.host
+            ),
+        ]
+
+    async def place(
+        self, vms: Sequence[JsonObject], survivors: Sequence[Survivor]
+    ) -> dict[str, Outcome]:
+        """Where each of *vms*, as they are listed, would go; by id."""
+        if not vms:
+            return {}
+        hosts = await fleet((host_of(one.status, one.vms) for one in survivors), self._fill_to)
+        ports = {
+            one.status.id: _ports(vm for vm in one.vms if vm["state"] in RUNNING_STATES)
+            for one in survivors
+        }
+        found = {}
+        for vm in sorted(vms, key=lambda vm: vm["id"]):
+            await trio.lowlevel.checkpoint()
+            id, runs, need = vm["id"], vm.get("wanted") == "running", _need(vm)
+            wanted_ports = _ports([vm] if runs else [])
+            if vm.get("replica") and not runs:
+                found[id] = Outcome(why=STOPPED_REPLICA)
+                continue
+            if vm.get("replica"):
+                # Only its holder can run it, and does so even if it is cordoned.
+                able = [one for one in survivors if one.status.name == vm["replica"]["node"]]
+                order, excluded = [one.status.id for one in able], {}
+                for node in order:
+                    free = {name: left[hosts.index(node)] for name, left in hosts.free.items()}
+                    excluded[node] = lacking(free, need.amounts)
+            else:
+                decision = hosts.decide(need)
+                able, excluded = list(survivors), decision.excluded
+                order = [candidate.host.id for candidate in decision.candidates]
+            reasons = {
+                one.status.id: one.obstacles.for_all
+                or excluded.get(one.status.id)
+                or one.obstacles.by_vm.get(id)
+                or (
+                    "a port that it publishes is in use"
+                    if wanted_ports & ports[one.status.id]
+                    else ""
+                )
+                for one in able
+            }
+            names = {one.status.id: one.status.name for one in able}
+            if target := next((node for node in order if not reasons[node]), None):
+                hosts.put(need, hosts.index(target))
+                ports[target] |= wanted_ports
+                found[id] = Outcome(node=names[target])
+            else:
+                why = "; ".join(sorted(f"{names[node]}: {why}" for node, why in reasons.items()))
+                nobody = "no node with its replica" if vm.get("replica") else "no other node"
+                found[id] = Outcome(why=why or f"{nobody} is up")
+        return found
+
+    # --- What this node lacks ----------------------------------------------------------------------
+
+    async def _obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
+        engine = self._fence.engine
+        if engine is None:
+            return Obstacles(for_all="it has not reached the shared state")
+        if why := engine.why_not():
+            return Obstacles(for_all=why)
+        status = await self._host.status()
+        if not status.has_qemu:
+            return Obstacles(for_all="it has no QEMU")
+        records = {
+            id: record
+            for id, record in self._catalog.view().items()
+            if record.fails_over
+            and record.node != self._neighbours.own.id
+            and (not request.nodes or record.node in request.nodes)
+        }
+        refusals = {**self._refusals(), **engine.refusals}
+        known: dict[tuple[str, ...], str] = {}
+        found, own_features = {}, possible_features(status)
+        for id, record in records.items():
+            await trio.lowlevel.checkpoint()
+            try:
+                why = await self._obstacle(record, own_features, known)
+            except NovaCronError as exc:
+                why = f"{exc.what}: {exc.why}" if exc.why else exc.what
+            if why := why or refusals.get(id, ""):
+                found[id] = why
+        return Obstacles(by_vm=found)
+
+    async def _obstacle(
+        self, record: VmRecord, own_features: Set[str], known: dict[tuple[str, ...], str]
+    ) -> str:
+        """*known*: the answers about pools and images so far, which most VMs have in common."""
+        vm = record.vm()
+        self._admission.check_host(vm)
+        if record.replicated:
+            return ""
+        if lacks := features(vm.cpu_model) - own_features:
+            return f"its CPUs lack {', '.join(sorted(lacks))}"
+        images = {image.id: image for image in record.boot_images()}
+        files = [(image.pool, image_file(image)) for image in images.values()]
+        files += [(one.pool, one.file) for one in vm.disks if one.kind == "cdrom" and one.file]
+        if absent := self._pools.absent({*record.pool_ids, *(pool for pool, _ in files)}):
+            return f"{absent.what}: {absent.why}"
+        if why := obstacle(vm, images, self._pools.all()):
+            return why
+        for name, id in record.pool_ids.items():
+            pool, stamp = self._pools.get(name), record.pool_stamps.get(name, "")
+            if id and self._pools.status(pool).id != id:
+                return f"its pool {name} has another identity than on {record.node_name}"
+            key = name, record.node, stamp
+            if stamp and key not in known:
+                known[key] = await self._proofs.doubt(pool, record.node, stamp)
+            if known.get(key):
+                return f"its pool {name} seems to be a copy: {known[key]}"
+        for name, file in files:
+            if (name, file) not in known:
+                there = await driver_for(self._pools, name).exists(file)
+                known[name, file] = "" if there else f"its pool {name} lacks the image {file}"
+            if known[name, file]:
+                return known[name, file]
+        return ""
+
+
+def _need(vm: JsonObject) -> Need:
+    need = need_of_listed(vm)
+    if vm.get("wanted") != "running":
+        need = need._replace(amounts=dict.fromkeys(need.amounts, 0))
+    return need
+
+
+def _ports(vms: Iterable[JsonObject]) -> set[tuple[str, int]]:
+    return {(port["protocol"], port["host_port"]) for vm in vms for port in vm.get("publish", ())}

@@ -1,0 +1,235 @@
+"""Keeps this node off the VMs that have gone to another node while it was away.
+
+That happens when a VM is recovered elsewhere, or when the data directory is restored from a backup. A newer
+record of another node blocks the VM at once. The VM is given up only on proof: a takeover, or that node's word.
+VMs that other nodes may take by fail-over are left to :mod:`novacron.orchestration.failover.engine`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
+from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.containment import contained
+from novacron.orchestration.hosts.neighbours import Neighbours
+from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.failover")
+
+RETRY_SECONDS: Final = 5.0
+STATE_WAIT_SECONDS: Final = 20.0
+"""After the node's start, how long a replicated VM waits to learn whether its replica was recovered."""
+
+
+class Ownership:
+    """
+    Args:
+      marked: Gives the ids of the VMs that the fail-over engine decides about.
+      drop: Kills a VM and forgets it, without touching a shared pool.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        neighbours: Neighbours,
+        marked: Callable[[], Collection[str]],
+        drop: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self._neighbours = neighbours
+        self._marked = marked
+        self._drop = drop
+        self._own = neighbours.own.id
+        self._state_deadline = 0.0
+        self._suspects: set[str] = set()
+        self._wanted = trio.Event()
+
+    def open(self) -> None:
+        self._state_deadline = trio.current_time() + STATE_WAIT_SECONDS
+
+    # --- Asking ------------------------------------------------------------------------------------
+
+    def is_superseded(self, vm: Vm) -> bool:
+        """By this node's copy of the shared state alone."""
+        return bool(self._takeover(vm) or self._newer(vm, self._catalog.view().get(vm.id)))
+
+    async def confirm(self, id: str, *, starting: bool) -> None:
+        """Raises VmConflictError: the VM has gone to another node.
+
+        With *starting* it also raises VmError if the pool cannot tell. Other work goes on then: it cannot
+        change that pool either, and a VM must be possible to stop.
+        """
+        vm = self._inventory.machines.get(id)
+        if vm is None or _is_migrating(vm):
+            return
+        if starting and vm.replicate_seconds and self._catalog.expects_state():
+            with trio.move_on_at(self._state_deadline):
+                await self._catalog.wait_synchronized()
+        try:
+            node_name = await self.successor(id)
+        except VmError:
+            if starting:
+                raise
+            return
+        if node_name:
+            self._suspect(id)
+            raise VmConflictError(
+                f"{vm.name} is no longer on this node",
+                why=f"it has gone to {node_name} since this node's record was saved",
+                remedy=f"this node forgets it once it reaches {node_name}. If that is gone for good: "
+                f"novacron vm recover {vm.name} --on NODE",
+            )
+
+    async def successor(self, id: str) -> str:
+        """The name of the node that a VM of this node has gone to; else empty. Raises VmError."""
+        vm = self._inventory.machines.get(id)
+        if vm is None or _is_migrating(vm):
+            return ""
+        newer = self._takeover(vm) or await self._newer_record(vm)
+        return newer.node_name if newer else ""
+
+    def _takeover(self, vm: Vm) -> Takeover | None:
+        collections = self._catalog.collections
+        found = collections and collections.view(TAKEOVERS).get(takeover_key(self._own, vm.id))
+        return found if found and found.generation > vm.current_generation() else None
+
+    def _newer(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
+        if record is None or record.node == self._own or _is_migrating(vm):
+            return None
+        if vm.id in self._marked() or (record.destination or ("",))[0] == self._own:
+            return None
+        return record if record.generation > vm.current_generation() else None
+
+    async def _newer_record(self, vm: Vm) -> VmRecord | None:
+        record = self._catalog.view().get(vm.id)
+        if self._catalog.pool_records.is_shared(vm.pool) and not self._newer(vm, record):
+            if absent := self._pools.absent([vm.pool]):
+                raise absent.with_traceback(None)
+            await self._catalog.catch_up(vm.id)
+            in_pool = await self._catalog.pool_records.read(vm.id, vm.pool)
+            record = in_pool[-1] if in_pool else None
+        return self._newer(self._inventory.machines.get(vm.id, vm), record)
+
+    # --- Giving VMs up -----------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        for vm in self._inventory.machines.values():
+            if self._catalog.pool_records.is_shared(vm.pool):
+                self._suspect(vm.id)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_state)
+            while True:
+                self._wanted = trio.Event()
+                for id in list(self._suspects):
+                    self._suspects.discard(id)
+                    decided = False
+                    with contained("give up a VM that another node has", id):
+                        decided = await self._decide(id)
+                    if not decided:
+                        self._suspects.add(id)
+                with trio.move_on_after(RETRY_SECONDS if self._suspects else float("inf")):
+                    await self._wanted.wait()
+
+    async def _follow_state(self) -> None:
+        await self._catalog.connected.wait()
+        collections = self._catalog.collections
+        assert collections is not None
+        collections.subscribe(VMS, self._record_changed)
+        collections.subscribe(TAKEOVERS, self._takeover_changed)
+        try:
+            for id in self._inventory.machines:
+                self._record_changed(id)
+            for key in collections.view(TAKEOVERS):
+                self._takeover_changed(key)
+            await trio.sleep_forever()
+        finally:
+            collections.unsubscribe(self._record_changed)
+            collections.unsubscribe(self._takeover_changed)
+
+    def _record_changed(self, id: str) -> None:
+        if (vm := self._inventory.machines.get(id)) and self.is_superseded(vm):
+            self._suspect(id)
+
+    def _takeover_changed(self, key: str) -> None:
+        node, _, id = key.partition("/")
+        if node == self._own:
+            self._suspect(id)
+
+    def _suspect(self, id: str) -> None:
+        self._suspects.add(id)
+        self._wanted.set()
+
+    async def _decide(self, id: str) -> bool:
+        """False: it cannot be told yet whose VM it is."""
+        vm = self._inventory.machines.get(id)
+        if vm is not None and self._takeover(vm):
+            await self.give_up(id)
+        elif vm is not None and not _is_migrating(vm):
+            try:
+                newer = await self._newer_record(vm)
+            except VmError:
+                return False
+            if newer is not None and not await self._ask(vm, newer):
+                return False
+        self._acknowledge(id)
+        return True
+
+    async def _ask(self, vm: Vm, newer: VmRecord) -> bool:
+        taken = newer.vm().taken
+        if taken is not None and taken.node == self._own:
+            await self.give_up(vm.id)
+            return True
+        others = [one for one in await self._neighbours.look() if one.state == "answers"]
+        if self._inventory.machines.get(vm.id) is not vm:
+            return False
+        for one in others:
+            if one.node.id == newer.node and one.machines.get(vm.id):
+                await self.give_up(vm.id)
+                return True
+        if (
+            vm.generation == 0
+            and newer.missing
+            and any(one.node.id == newer.node for one in others)
+        ):
+            # That node has lost it to one of an older release, which counts no generations.
+            await self._inventory.update(vm.id, generation=newer.generation + 1)
+            return True
+        return False
+
+    def _acknowledge(self, id: str) -> None:
+        collections, key = self._catalog.collections, takeover_key(self._own, id)
+        if collections is not None and (seen := collections.view(TAKEOVERS).get(key)):
+            vm = self._inventory.machines.get(id)
+            if vm is None or not self._takeover(vm):
+                collections.publish(TAKEOVERS, key, lambda now: None if now == seen else now)
+
+    async def give_up(self, id: str) -> None:
+        await self._drop(id)
+        # Without a record, their rollbacks leave the VM's volumes alone.
+        for task in self._tasks.active(id):
+            with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
+                await self._tasks.cancel(task.id)
+        if id in self._inventory.machines:
+            await self._drop(id)
+
+
+def _is_migrating(vm: Vm) -> bool:
+    """The migration then decides whose it is."""
+    return vm.move is not None and vm.move.state != "arrived"

@@ -1,0 +1,486 @@
+"""``vm recover``: runs a VM of a dead node on this one, from a shared pool or a replica.
+
+A VM without fail-over has no watchdog, so only an operator can say that its node is off. QEMU's image locks
+are the second guard, and :mod:`novacron.orchestration.failover.ownership` stops the node that returns.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from itertools import starmap
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.cluster.fence.heart import BEATS, FENCED
+from novacron.cluster.fence.owners import NOBODY
+from novacron.cluster.members import MEMBERS
+from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import (
+    TAKEOVERS,
+    VMS,
+    Takeover,
+    VmRecord,
+    takeover_key,
+)
+from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.catalog.settling import settle
+from novacron.orchestration.failover.core import TURN, pause
+from novacron.orchestration.failover.engine import DESCRIPTION, OWNER, TAKEN
+from novacron.orchestration.failover.fence import ClusterFence
+from novacron.orchestration.failover.hosted import Description, HostedMachines
+from novacron.orchestration.failover.ownership import Ownership
+from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.replication.replica_store import ReplicaStore
+from novacron.orchestration.requests import RecoverVm
+from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.tasks.record import TaskArguments, check_done
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.locks import locked_volume
+from novacron.orchestration.vms.power import Power
+from novacron.record import Record
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
+from novacron.vm.spec import Taken, Vm, next_generation
+from novacron.vm.storage.pools import Pools
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+
+GATHER_SECONDS: Final = 0.5
+"""After a change of the members, until this node has applied it."""
+
+
+class RecoverTask(TaskArguments):
+    KIND = "vm.recover"
+    id: str
+    node_is_off: bool = False
+    start: bool = True
+
+
+class ForgetTask(TaskArguments):
+    KIND = "vm.forget"
+    id: str
+
+
+class _Plan(Record):
+    record: VmRecord
+    """The newer of those in the shared state and in the pool."""
+    revision: Revision | None
+    vm: Vm
+    notes: Sequence[str]
+    former_nodes: Sequence[str]
+    owner: Entry | None
+    """Its entry among the VMs with fail-over."""
+    watched: bool
+    """Whether a watchdog has stopped its previous QEMU."""
+
+
+class Recovery:
+    def __init__(
+        self,
+        catalog: Catalog,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        power: Power,
+        layers: Layers,
+        fence: ClusterFence,
+        hosted: HostedMachines,
+        ownership: Ownership,
+        neighbours: Neighbours,
+        replica_store: ReplicaStore,
+    ) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self._power = power
+        self._layers = layers
+        self._fence = fence
+        self._hosted = hosted
+        self._ownership = ownership
+        self._neighbours = neighbours
+        self._replica_store = replica_store
+        self._own = neighbours.own
+        self.refusals: dict[str, str] = {}
+        """Why this node has not recovered a removed node's VM with fail-over, by id."""
+        self._wanted = trio.Event()
+        tasks.register(RecoverTask, self._recover)
+        tasks.register(ForgetTask, self._forget)
+
+    async def submit(self, id: str, request: RecoverVm, caller: str) -> Task:
+        """Raises NovaCronError: it cannot be recovered here, and nothing was changed."""
+        vm = self._inventory.machines.get(id)
+        if vm is not None and not await self._ownership.successor(id):
+            raise _not_lost(vm.name, self._own.name, "that node is up")
+        if request.forget:
+            record, _ = await self._read(id)
+            await self._check_gone(id, record, confirmed=request.node_is_off)
+            return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
+        arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
+        plan = await self._plan(arguments)
+        if vm is not None:
+            await self._ownership.give_up(id)
+        return await self._tasks.enqueue(
+            arguments, plan.record.name, caller=caller, holds=[id], resumes=True
+        )
+
+    # --- Checks ------------------------------------------------------------------------------------
+
+    async def _collections(self) -> Collections:
+        return (await self._catalog.service()).collections
+
+    async def _owner(self, id: str) -> Entry | None:
+        return await (await self._catalog.service()).store.get(OWNER + id)
+
+    async def _read(self, id: str) -> tuple[VmRecord, Revision | None]:
+        record, revision = await (await self._collections()).read(VMS, id)
+        if record is None:
+            raise VmNotFoundError(
+                f"the cluster has no record of the VM {id[:8]}",
+                why="it was deleted, or its node runs a release that shares none",
+                remedy="`novacron vm list` shows what there is",
+            )
+        return record, revision
+
+    async def _plan(self, arguments: RecoverTask) -> _Plan:
+        id = arguments.id
+        shared, revision = await self._read(id)
+        record = await self._newest(id, shared)
+        record = record.model_copy(
+            update={"missing": shared.missing and shared.node == record.node}
+        )
+        confirmed = arguments.node_is_off or self._catalog.is_removed(record.node)
+        owner = await self._owner(id)
+        watched = self._is_watched(record, owner, confirmed=confirmed)
+        former_nodes = await self._check_gone(
+            id, record, confirmed=arguments.node_is_off or watched
+        )
+        if record.obstacle or record.abridged:
+            raise VmUnavailableError(
+                f"{record.name} cannot run without {record.node_name}",
+                why=record.obstacle or "the record of its snapshots is missing from its pool",
+                remedy=f"bring {record.node_name} back, or import a backup of the VM",
+            )
+        if record.replicated:
+            vm, notes = await self._from_replica(id, record)
+        else:
+            vm, notes = await settle(self._pools, record.vm())
+            await self._hosted.check_storage(describe(record, vm))
+            if not watched:
+                await self._check_unlocked(vm, record)
+        if not arguments.start:
+            vm = vm.model_copy(update={"wanted": "stopped"})
+        if record.replicated:
+            async with self._replica_store.held(vm) as (fitted, _):
+                await self._hosted.check(fitted, runs=vm.wanted == "running")
+        else:
+            await self._hosted.check(vm, runs=vm.wanted == "running")
+        return _Plan(record, revision, vm, notes, former_nodes, owner, watched)
+
+    async def _newest(self, id: str, shared: VmRecord) -> VmRecord:
+        """Its node may have changed the VM without a quorum."""
+        pool = shared.spec["pool"]
+        if not self._catalog.pool_records.is_shared(pool):
+            return shared
+        in_pool = await self._catalog.pool_records.read(id, pool)
+        if in_pool and (in_pool[-1].order >= shared.order or shared.abridged):
+            return in_pool[-1]
+        return shared
+
+    def _is_watched(self, record: VmRecord, owner: Entry | None, *, confirmed: bool) -> bool:
+        """Raises VmConflictError: the VM has fail-over, and the lease of its node has not expired."""
+        engine = self._fence.engine
+        if owner is None or engine is None or engine.why_not():
+            return False
+        node = owner.value.decode()
+        if node == NOBODY or node in engine.lookout.lost():
+            return True
+        if node in engine.lookout.doubtful():
+            return confirmed
+        raise VmConflictError(
+            f"cannot recover {record.name} now",
+            why="it has fail-over, and a node still holds its lease",
+            remedy="if its node is up, use `novacron vm migrate`. Otherwise wait: a lease ends "
+            "12 seconds after a failure, and ten minutes after a clean stop",
+        )
+
+    async def _check_gone(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:
+        """The ids of the nodes that may still have the VM. Raises VmConflictError: one may be running."""
+        others = await self._neighbours.look()
+        up = {one.node.id: one for one in others if one.state != "silent"}
+        for one in up.values():
+            if one.state == "answers" and one.machines.get(id):
+                raise _not_lost(record.name, one.node.name, "that node is up")
+        nodes = {record.node: record.node_name}
+        if record.destination and record.destination[0] not in up:
+            nodes[record.destination[0]] = record.destination[1]
+        nodes.pop(self._own.id, None)
+        for node, name in nodes.items():
+            if node in up and not record.missing:
+                raise _not_lost(record.name, name, "that node is up")
+            if node not in up and (witnesses := _witnesses(node, list(up.values()))):
+                raise _not_lost(record.name, name, f"{witnesses} can still reach that node")
+            if not (confirmed or node in up or self._catalog.is_removed(node)):
+                raise VmConflictError(
+                    f"{record.name} may still be running on {name}",
+                    why=f"{name} does not answer, but nothing stops its VMs without fail-over",
+                    remedy=f"make sure that the host is off and add --node-is-off; or, if it is gone "
+                    f"for good: novacron node remove {name}",
+                )
+        return list(nodes)
+
+    async def _check_unlocked(self, vm: Vm, record: VmRecord) -> None:
+        if volume := await locked_volume(self._pools, vm):
+            raise VmConflictError(
+                f"{vm.name} may still be running on {record.node_name}",
+                why=f"a QEMU process holds the lock of {volume.name} in the pool {volume.pool}",
+                remedy="power that host off. A file server releases a dead host's locks after its "
+                "lease time, or when you clear them there",
+            )
+
+    async def _from_replica(self, id: str, record: VmRecord) -> tuple[Vm, list[str]]:
+        round = next((one for one in self._replica_store.rounds() if one.machine.id == id), None)
+        current = round is not None and round.node_name == record.node_name
+        if round is None or not (current or record.holder == self._own.id):
+            holder = record.holder != self._own.id and self._catalog.name_of(record.holder)
+            raise VmUnavailableError(
+                f"{record.name} cannot run on {self._own.name}",
+                why="that node has no current replica of it",
+                remedy=f"novacron vm recover {record.name} --on {holder}"
+                if holder
+                else f"bring {record.node_name} back, or import a backup of the VM",
+            )
+        # A round also carries the changes that were made without a quorum.
+        vm = round.machine if round.at > record.changed_at else record.vm()
+        copied = {disk.id for disk in round.machine.disks}
+        notes = [
+            f"the replica lacks its disk {one.name}" for one in vm.disks if one.id not in copied
+        ]
+        if record.vm().visible_snapshots():
+            notes.append("a replica has no snapshots; its old node keeps them in its trash")
+        return vm, notes
+
+    # --- The tasks ---------------------------------------------------------------------------------
+
+    async def _recover(self, context: TaskContext, arguments: RecoverTask) -> None:
+        notes: list[str] = []
+        if arguments.id not in self._inventory.machines:
+            context.progress("checking that no other node runs it")
+            plan = await self._plan(arguments)
+            # From the claim on, a cancellation would leave the VM on no node.
+            with trio.CancelScope(shield=True):
+                await self._install(plan.record, await self._claim(plan))
+            notes += plan.notes
+        vm = self._inventory.machine(arguments.id)
+        if not vm.replicate_seconds:
+            await self._layers.merge_if_needed(vm)
+        if vm.wanted == "running" and vm.id not in self._power.guests:
+            context.progress("starting it")
+            try:
+                await self._power.start(vm)
+            except VmError as exc:
+                await self._inventory.update(vm.id, wanted="stopped")
+                raise type(exc)(
+                    f"{vm.name} is on {self._own.name} now, but does not start",
+                    why=f"{exc.what}: {exc.why}" if exc.why else exc.what,
+                    remedy=exc.remedy,
+                ) from exc
+        result: JsonObject = {
+            "id": vm.id,
+            "name": vm.name,
+            "node": self._own.name,
+            "running": vm.id in self._power.guests,
+            "copied_at": vm.taken and vm.taken.replica_at,
+        }
+        await context.commit(result=result | ({"warning": "; ".join(notes)} if notes else {}))
+
+    async def _claim(self, plan: _Plan) -> Vm:
+        """Make the VM this node's, in the shared state and in its pool."""
+        id, record = plan.vm.id, plan.record
+        update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
+        if record.node != self._own.id:
+            update["taken"] = Taken(
+                node=record.node, node_name=record.node_name, at=time.time(), locks=not plan.watched
+            )
+        vm = plan.vm.model_copy(update=update)
+        claimed = record.model_copy(
+            update={
+                "node": self._own.id,
+                "node_name": self._own.name,
+                "generation": vm.current_generation(),
+                "changed_at": time.time(),
+                "spec": vm.model_dump(mode="json"),
+                "missing": False,
+            }
+        )
+        takeover = Takeover(generation=claimed.generation, node_name=self._own.name)
+        expected, changes = await self._end_lease(id, plan.owner, watched=plan.watched)
+        expected.append(VMS.expect(id, plan.revision))
+        changes.append(VMS.put(id, claimed.for_shared_state()))
+        changes += [TAKEOVERS.put(takeover_key(node, id), takeover) for node in plan.former_nodes]
+        if await (await self._collections()).commit(expected, changes) is None:
+            raise _overtaken(vm.name)
+        if not record.replicated:
+            await self._catalog.pool_records.write(id, vm.pool, claimed)
+        return vm
+
+    async def _end_lease(
+        self, id: str, owner: Entry | None, *, watched: bool
+    ) -> tuple[list[Expect], list[Put | Delete]]:
+        """What takes a VM out of the fail-over engine's hands, as part of a commit."""
+        expected = [Expect(OWNER + id, owner.revision if owner else None)]
+        if owner is None:
+            return expected, []
+        changes: list[Put | Delete] = [Delete(OWNER + id), Delete(DESCRIPTION + id)]
+        node = owner.value.decode()
+        if node not in (NOBODY, self._own.id):
+            changes.append(Put(f"{TAKEN}{node}/{id}", self._own.id.encode()))
+            if watched and self._fence.engine is not None:
+                fence = await self._fence.engine.lookout.fence(node, sure=True)
+                expected.append(Expect(BEATS + node, fence))
+            else:
+                changes.append(Put(BEATS + node, FENCED))
+        return expected, changes
+
+    async def _install(self, record: VmRecord, vm: Vm) -> None:
+        if not record.replicated:
+            await self._hosted.install(describe(record, vm), marked=False)
+            return
+        async with self._replica_store.promoted(vm) as (vm, round):
+            taken = vm.taken and vm.taken.model_copy(update={"replica_at": round.at})
+            vm = vm.model_copy(update={"taken": taken})
+            await self._hosted.install(Description(machine=vm), marked=False)
+
+    async def _forget(self, context: TaskContext, arguments: ForgetTask) -> None:
+        id = arguments.id
+        record, revision = await self._read(id)
+        owner = await self._owner(id)
+        self._is_watched(record, owner, confirmed=True)
+        await self._check_gone(id, record, confirmed=True)
+        # Its node learns nothing of it: if it returns, the VM is there again.
+        expected = [VMS.expect(id, revision), Expect(OWNER + id, owner.revision if owner else None)]
+        changes = [VMS.delete(id), Delete(OWNER + id), Delete(DESCRIPTION + id)]
+        if await (await self._collections()).commit(expected, changes) is None:
+            raise _overtaken(record.name)
+        await context.commit(result={"id": id, "name": record.name})
+
+    # --- Removed nodes -----------------------------------------------------------------------------
+
+    def node_removed(self, node: str) -> list[JsonObject]:
+        """What becomes of each VM that the removed *node* still has. The records of those whose disks were
+        on that host are deleted; the node publishes them again if it rejoins."""
+        collections = self._catalog.collections
+        records = {id: one for id, one in self._catalog.view().items() if one.node == node}
+        for id, record in records.items():
+            if collections is not None and record.obstacle and not record.pool_ids:
+                collections.publish(VMS, id, lambda now: None if now and now.node == node else now)
+        self._wanted.set()
+        return sorted(starmap(_fate, records.items()), key=lambda vm: vm["name"].lower())
+
+    async def run(self) -> None:
+        """Recover the VMs with fail-over of removed nodes that the engine does not take: those that a task
+        was working on, and stopped ones with a replica."""
+        await self._catalog.connected.wait()
+        collections = await self._collections()
+        collections.subscribe(VMS, self._record_changed)
+        collections.subscribe(MEMBERS, self._member_changed)
+        try:
+            rounds = 0
+            while True:
+                self._wanted = trio.Event()
+                due = [id for id, record in self._catalog.view().items() if self._is_due(record)]
+                self.refusals = {id: why for id, why in self.refusals.items() if id in due}
+                rounds = rounds + 1 if due else 0
+                await self._recover_all(due)
+                with trio.move_on_after(pause(rounds) or float("inf")):
+                    await self._wanted.wait()
+                    rounds = 0
+                    await trio.sleep(GATHER_SECONDS)
+        finally:
+            collections.unsubscribe(self._record_changed)
+            collections.unsubscribe(self._member_changed)
+
+    def _member_changed(self, node: str) -> None:
+        self._wanted.set()
+
+    def _is_due(self, record: VmRecord) -> bool:
+        return record.fails_over and not record.obstacle and self._catalog.is_removed(record.node)
+
+    def _record_changed(self, id: str) -> None:
+        if (record := self._catalog.view().get(id)) and self._is_due(record):
+            self._wanted.set()
+
+    async def _recover_all(self, ids: Sequence[str]) -> None:
+        ranks: dict[str, int | str] = {}
+        described = {}
+        for id in ids:
+            try:
+                record, _ = await self._read(id)
+                stopped_replica = record.replicated and record.spec["wanted"] != "running"
+                if not self._is_due(record) or id in self._inventory.machines:
+                    continue
+                if not stopped_replica and await self._owner(id):
+                    continue
+                plan = await self._plan(RecoverTask(id=id))
+            except NovaCronError as exc:
+                ranks[id] = str(exc)
+                continue
+            if record.replicated:
+                ranks[id] = 0
+            else:
+                described[id] = describe(plan.record, plan.vm).encode()
+        if described:
+            ranks |= await self._hosted.ranks(described, ())
+        began = trio.current_time()
+        self.refusals |= {id: why for id, why in ranks.items() if isinstance(why, str)}
+        for rank, id in sorted((rank, id) for id, rank in ranks.items() if isinstance(rank, int)):
+            await trio.sleep_until(began + rank * TURN)
+            if (known := self._catalog.view().get(id)) is None or not self._is_due(known):
+                continue
+            try:
+                task = await self._tasks.enqueue(
+                    RecoverTask(id=id), known.name, holds=[id], resumes=True
+                )
+                check_done(await self._tasks.ended(task.id))
+            except NovaCronError as exc:
+                self.refusals[id] = str(exc)
+
+
+def describe(record: VmRecord, vm: Vm) -> Description:
+    return Description(
+        machine=vm,
+        images=record.boot_images(),
+        pool_ids=record.pool_ids,
+        pool_stamps=record.pool_stamps,
+        node=record.node,
+    )
+
+
+def _fate(id: str, record: VmRecord) -> JsonObject:
+    fate = "lost" if record.obstacle else "restarts" if record.fails_over else "recoverable"
+    return {"id": id, "name": record.name, "fate": fate, "why": record.obstacle}
+
+
+def _witnesses(node: str, up: Sequence[Neighbour]) -> str:
+    return ", ".join(one.node.name for one in up if one.host is not None and node in one.host.sees)
+
+
+def _not_lost(name: str, node_name: str, why: str) -> VmConflictError:
+    return VmConflictError(
+        f"cannot recover {name}, which is on {node_name}",
+        why=why,
+        remedy=f"to move it: novacron vm migrate {name} --to NODE",
+    )
+
+
+def _overtaken(name: str) -> VmConflictError:
+    return VmConflictError(
+        f"cannot recover {name}",
+        why="another node has taken or changed it meanwhile",
+        remedy="`novacron vm list` shows where it is",
+    )

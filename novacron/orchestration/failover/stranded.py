@@ -1,0 +1,207 @@
+"""The VMs that no running node has, as any node lists and shows them: from the catalog, with why they wait."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+
+from novacron.component import JsonObject
+from novacron.orchestration.catalog.records import VmRecord
+from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.failover.fence import ClusterFence
+from novacron.orchestration.failover.forecast import Forecast, Outcome
+from novacron.orchestration.failover.hosted import STOPPED_REPLICA
+from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours, is_meant
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.references import find
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.views import details, summary
+from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
+
+
+class StrandedVms:
+    def __init__(
+        self,
+        catalog: Catalog,
+        inventory: Inventory,
+        power: Power,
+        fence: ClusterFence,
+        neighbours: Neighbours,
+        peers: Peers,
+        forecast: Forecast,
+    ) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._power = power
+        self._fence = fence
+        self._neighbours = neighbours
+        self._peers = peers
+        self._forecast = forecast
+
+    def _records(
+        self, neighbours: Sequence[Neighbour], *, by_session: bool = False
+    ) -> dict[str, VmRecord]:
+        # One that is only slow has a session.
+        up = (
+            {self._neighbours.own.id, *self._peers.sees()}
+            if by_session
+            else {self._neighbours.own.id}
+        )
+        up |= {one.node.id for one in neighbours if one.state != "silent"}
+        found = {
+            id: record
+            for id, record in self._catalog.view().items()
+            if (record.node not in up or record.missing)
+            and id not in self._inventory.machines
+            # Nothing is left of these.
+            and not (
+                record.obstacle and not record.pool_ids and self._catalog.is_removed(record.node)
+            )
+        }
+        for one in neighbours if found else ():
+            for vm in one.machines if one.state == "answers" else ():
+                found.pop(vm["id"], None)
+        return found
+
+    async def find(self, reference: str, node: str = "", *, live_first: bool = True) -> str | None:
+        """The id of the stranded VM that *reference* means, on the *node* with this name or id if one is given.
+        With *live_first*, none if it may also mean a VM of a node that answers.
+
+        Raises VmInvalidError: it may be several.
+        """
+
+        def matching(records: Mapping[str, VmRecord]) -> dict[str, VmRecord]:
+            return {
+                id: record
+                for id, record in records.items()
+                if is_meant(reference, {"id": id, "name": record.name})
+                and (node.lower() == record.node_name.lower() or record.node.startswith(node))
+            }
+
+        seen = self._peers.sees()
+        in_touch = [one for one in self._neighbours.known() if one.node.id in seen]
+        if not matching(self._records(in_touch)):
+            return None
+        neighbours = await self._neighbours.look()
+        found = matching(self._records(neighbours, by_session=live_first))
+        if live_first and not node:
+            listed = (vm for one in neighbours if one.state == "answers" for vm in one.machines)
+            if any(is_meant(reference, vm) for vm in listed):
+                return None
+        if len(found) > 1:
+            places = sorted(f"{one.name}@{one.node_name}" for one in found.values())
+            raise VmInvalidError(
+                f"{reference} may be any of several virtual machines",
+                why=f"there are {', '.join(places)}",
+                remedy="name one of them so, or by its id",
+            )
+        return next(iter(found), None)
+
+    async def identify(self, reference: str) -> str:
+        """The id of any VM of the cluster, a stranded one first. Raises VmNotFoundError, VmInvalidError."""
+        if "@" in reference:
+            name, _, node = reference.rpartition("@")
+            if id := await self.find(name, node):
+                return id
+        elif id := await self.find(reference, live_first=False):
+            return id
+        names = {id: record.name for id, record in self._catalog.view().items()}
+        names |= {id: vm.name for id, vm in self._inventory.machines.items()}
+        ids = {id: id for id in names}
+        return find(reference, ids, names.__getitem__, "virtual machine", "novacron vm list")
+
+    def refusal(self, id: str) -> VmError:
+        """For an operation that needs the VM's node."""
+        record = self._catalog.view()[id]
+        return VmUnresponsiveError(
+            f"{record.name} is on {record.node_name}, which {self._node_state(record)}",
+            remedy=self._remedy(record),
+        )
+
+    async def list(self, neighbours: Sequence[Neighbour]) -> list[JsonObject]:
+        """As :meth:`novacron.orchestration.vms.service.Machines.list` does."""
+        records = self._records(neighbours)
+        listed = {}
+        for id, record in records.items():
+            with suppress(VmError):
+                listed[id] = self._summary(record)
+        waits = {
+            id: self._why_not_taken(id, records[id]) for id in listed if records[id].fails_over
+        }
+        outcomes: Mapping[str, Outcome] = {}
+        if free := [id for id, why in waits.items() if not why and not records[id].obstacle]:
+            nodes: Collection[str] = {records[id].node for id in free}
+            survivors = await self._forecast.survivors(neighbours, nodes)
+            outcomes = await self._forecast.place([listed[id] for id in free], survivors)
+        for id, vm in listed.items():
+            record, outcome = records[id], outcomes.get(id, Outcome())
+            if record.obstacle:
+                waiting = f"no other node can run it: {record.obstacle}"
+            elif outcome.node:
+                waiting = f"it is about to fail over to {outcome.node}"
+            elif outcome.why:
+                waiting = f"it cannot fail over: {outcome.why}"
+                if outcome.why == STOPPED_REPLICA:
+                    waiting = f"{outcome.why}; {self._remedy(record)}"
+            else:
+                waiting = f"{waits.get(id, 'it has no fail-over')}; {self._remedy(record)}"
+            vm["why"] = f"{record.node_name} {self._node_state(record)}; {waiting}"
+            vm["stranded"] = True
+        return [*listed.values()]
+
+    async def view(self, id: str) -> JsonObject | None:
+        """As :meth:`novacron.orchestration.vms.service.Machines.view` does; None: it is not stranded."""
+        record = self._catalog.view().get(id)
+        if record is None or id in self._inventory.machines:
+            return None
+        for listed in await self.list(self._neighbours.known()):
+            if listed["id"] == id:
+                rest = {"console_log": "", "possible_loss_seconds": None}
+                return listed | details(record.vm(), None, {}, "") | rest
+        return None
+
+    def _summary(self, record: VmRecord) -> JsonObject:
+        replica = None
+        if record.replicated:
+            holder = self._catalog.name_of(record.holder) or None
+            replica = {"node": holder, "copied_at": None, "sent_bytes": 0, "why": record.obstacle}
+        return summary(record.vm(), self._power, "", "") | {
+            "state": "unknown",
+            "node": record.node_name,
+            "pending_rollback": "",
+            "exposed": record.obstacle if record.fails_over else "",
+            "replica": replica,
+        }
+
+    def _why_not_taken(self, id: str, record: VmRecord) -> str:
+        """Why no node even tries to take a VM with fail-over; empty: they do."""
+        engine = self._fence.engine
+        if self._catalog.is_removed(record.node) and not (engine and engine.owner_of(id)):
+            return ""
+        if engine is not None and (why := engine.why_not()):
+            return f"fail-over is off: {why}"
+        if engine is None or not engine.holds():
+            return "it cannot fail over without a quorum"
+        owner = engine.owner_of(id)
+        if owner is None:
+            return "its fail-over was suspended, as it is during a task"
+        if owner in engine.lookout.doubtful():
+            return "too many nodes fell silent at once for a fail-over"
+        if owner and owner not in engine.lookout.lost():
+            return "it fails over when its node's lease ends, ten minutes after a clean stop"
+        return ""
+
+    def _remedy(self, record: VmRecord) -> str:
+        if record.obstacle:
+            return f"bring {record.node_name} back; no other node can run it: {record.obstacle}"
+        target = (record.replicated and self._catalog.name_of(record.holder)) or "NODE"
+        command = f"novacron vm recover {record.name} --on {target}"
+        if record.missing or self._catalog.is_removed(record.node):
+            return f"to bring it back: {command}"
+        return f"if {record.node_name} is off: {command} --node-is-off"
+
+    def _node_state(self, record: VmRecord) -> str:
+        if self._catalog.is_removed(record.node):
+            return "was removed"
+        return "has no record of it" if record.missing else "does not answer"

@@ -1,0 +1,58 @@
+"""The files ``records/VM/NODE.json`` of a pool. All of it blocks.
+
+They are not in the VM's own directory, because its QEMU may write there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from novacron.durable import fsync_directory, remove_durably, write_durably
+from novacron.vm.storage.pools import Pool
+
+SUFFIX = ".json"
+
+
+def read(pool: Pool, vm_id: str) -> dict[str, bytes]:
+    found = {}
+    for path in _files(pool, vm_id):
+        with contextlib.suppress(FileNotFoundError):
+            found[unquote(path.stem)] = path.read_bytes()
+    return found
+
+
+def write(pool: Pool, vm_id: str, node: str, content: bytes) -> None:
+    directory = _directory(pool, vm_id)
+    for place in (directory.parent, directory):
+        if not place.is_dir():
+            place.mkdir(0o700, exist_ok=True)
+            fsync_directory(place.parent)
+    write_durably(directory / f"{_plain(node)}{SUFFIX}", content)
+
+
+def delete(pool: Pool, vm_id: str, node: str | None) -> None:
+    for path in _files(pool, vm_id):
+        if node in (None, unquote(path.stem)):
+            remove_durably(path)
+    if node is None:
+        with contextlib.suppress(OSError):  # It is gone, or a node is writing.
+            _directory(pool, vm_id).rmdir()
+
+
+def _files(pool: Pool, vm_id: str) -> list[Path]:
+    # Not by glob, which takes a directory that cannot be read for an empty one.
+    try:
+        return [path for path in _directory(pool, vm_id).iterdir() if path.suffix == SUFFIX]
+    except FileNotFoundError:
+        return []
+
+
+def _directory(pool: Pool, vm_id: str) -> Path:
+    return pool.place(f"records/{_plain(vm_id)}")
+
+
+def _plain(id: str) -> str:
+    """Ids come from other nodes, and must not lead out of the directory."""
+    return quote(id, safe="").replace(".", "%2E")

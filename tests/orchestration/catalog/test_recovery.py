@@ -1,0 +1,224 @@
+"""The VMs of a dead node stay known, and run elsewhere without a second writer."""
+
+import shutil
+import subprocess
+from functools import partial
+
+import pytest
+
+from novacron.orchestration.catalog.records import TAKEOVERS
+from novacron.orchestration.catalog.settling import settle
+from novacron.orchestration.failover.hosted import STOPPED_REPLICA
+from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, OfVm, TakeSnapshot
+from novacron.orchestration.vms.locks import locked_volume
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.spec import Taken
+from novacron.vm.storage.drivers import driver_for
+from tests.orchestration.hosts import MIB, create, disk_path, ended, failure, state, until
+from tests.orchestration.replicas import content, next_round, write
+from tests.orchestration.sharing import cluster_of
+
+
+@pytest.fixture
+def cluster(new_data_directory, tmp_path):
+    return partial(cluster_of, new_data_directory=new_data_directory, tmp_path=tmp_path)
+
+
+async def snapshot(parts, name):
+    request = TakeSnapshot(vm="db", name=name, memory=False)
+    await ended(parts, await parts.machines.snapshot(request, "test"))
+
+
+def first_byte(parts):
+    return content(disk_path(parts, parts.inventory.machine("db").disks[0]))[0]
+
+
+@pytest.mark.slow
+async def test_records_follow_their_vms_and_outlive_the_node(cluster):
+    async with cluster("ab") as (a, b):
+        db = await create(a.parts, "db", pool="team", start=False)
+        secret = "#cloud-config\npassword: hunter2\n"
+        web = await create(b.parts, "web", start=False, user_data=secret)
+        assert "hunter2" not in (await a.knows(web)).model_dump_json()
+        await ended(a.parts, await a.parts.migration.migrate(MigrateVm(vm="db", to="b"), "test"))
+        await a.knows(db, lambda record: record.node == "b" and record.generation)
+        gone = await create(b.parts, "gone", pool="team", start=False)
+        await a.knows(gone)
+        await ended(b.parts, await b.parts.machines.delete(DeleteVm(vm="gone"), "test"))
+        await until(lambda: gone.id not in a.catalog.view(), "the deletion of its record")
+        assert [path.name for path in (a.cluster.pool / "records").iterdir()] == [db.id]
+        assert await a.stranded() == {}
+
+        await b.stop()
+        await a.stop()
+        a.has_quorum = False
+        await a.boot()
+        await a.knows(db)
+        listed = await a.stranded()
+        assert "novacron vm recover db --on NODE --node-is-off" in listed["db"]["why"]
+        assert "not shared" in listed["web"]["why"]
+        shown = await a.failover.stranded.view(await a.failover.stranded.find("db", "b"))
+        assert (shown["node"], shown["state"], shown["disks"][0]["pool"]) == (
+            "b",
+            "unknown",
+            "team",
+        )
+
+        a.has_quorum = True
+        with pytest.raises(VmUnavailableError, match="web cannot run without b"):
+            await a.recover("web", node_is_off=True)
+        await a.recover("web@b", node_is_off=True, forget=True)
+        assert list(await a.stranded()) == ["db"]
+
+
+async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
+    async with cluster("ab") as (a, b):
+        db = await create(a.parts, "db", pool="team")
+        await b.knows(db, lambda record: record.spec["wanted"] == "running")
+        with pytest.raises(VmConflictError, match="that node is up"):
+            await b.recover("db", node_is_off=True)
+        a.has_quorum = False
+        await snapshot(a.parts, "monday")
+        request = AddDisk(vm="db", name="data", size_bytes=MIB)
+        await ended(a.parts, await a.parts.machines.add_disk(request, "test"))
+        await write(a.parts, "write -P 7 0 64k")
+        await a.catalog.save_in_pool(db.id)
+
+        await a.stop(power_off=False)
+        with pytest.raises(VmConflictError, match="--node-is-off"):
+            await b.recover("db")
+        with pytest.raises(VmConflictError, match="holds the lock"):
+            await b.recover("db", node_is_off=True)
+        a.host.end()
+        assert (await b.recover("db", node_is_off=True))["running"]
+        now = b.parts.inventory.machine("db")
+        assert [one.name for one in (*now.disks, *now.snapshots)] == ["root", "data", "monday"]
+        assert first_byte(b.parts) == 7
+        assert await locked_volume(b.parts.pools, now)
+
+        # Without a quorum, and without anybody to ask.
+        await b.stop()
+        await a.boot()
+        await until(lambda: not a.parts.inventory.machines, "giving it up")
+        assert not a.parts.power.guests
+        assert content(disk_path(a.parts, now.disks[0]))[0] == 7
+        a.has_quorum = True
+        await until(lambda: a.service.collections.synchronized.is_set())
+        await until(lambda: not a.service.collections.view(TAKEOVERS), "its acknowledgement")
+        assert (await a.knows(db)).node == "b"
+
+
+@pytest.mark.slow
+async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_vm(
+    cluster, tmp_path
+):
+    async with cluster("ab") as (a, b):
+        db = await create(a.parts, "db", pool="team", start=False)
+        await create(a.parts, "moved", pool="team", start=False)
+        await a.stop()
+        shutil.copy(a.host.root / "vm/state.db", tmp_path / "backup")
+        await a.boot()
+        await snapshot(a.parts, "monday")
+        later = await create(a.parts, "later", pool="team", start=False)
+        await ended(a.parts, await a.parts.migration.migrate(MigrateVm(vm="moved", to="b"), "t"))
+        await b.catalog.save_in_pool(b.parts.inventory.machine("moved").id)
+        await b.knows(later)
+        await a.stop()
+        await b.stop()
+        shutil.copy(tmp_path / "backup", a.host.root / "vm/state.db")
+
+        await a.boot()
+        task = await a.parts.machines.delete(DeleteVm(vm="moved"), "test")
+        assert (await failure(a.parts, task))["what"] == "moved is no longer on this node"
+        await until(lambda: a.parts.inventory.machines[db.id].snapshots, "catching up")
+        await b.boot()
+        await b.knows(later, lambda record: record.missing)
+        assert (await b.recover("later"))["node"] == "b"
+        a.failover._ownership._wanted.set()
+        await until(lambda: not a.parts.machines.has("moved"), "giving it up")
+        assert disk_path(b.parts, b.parts.inventory.machine("moved").disks[0]).exists()
+
+
+@pytest.mark.slow
+async def test_a_vm_whose_host_died_during_a_task_fails_over_once_its_node_is_removed(cluster):
+    async with cluster("ab", failover=True) as (a, b):
+        db = await create(a.parts, "db", pool="team", on_node_loss="restart", start=False)
+        await until(lambda: not a.parts.fence.exposed(db), "sharing it")
+        await b.knows(db)
+        hosted = a.failover._hosted
+        hosted.busy = lambda id: True
+        await a.parts.fence.engine.let_go(db.id, "db")
+        await a.stop()
+        # What a snapshot and a resize leave when not even the pool's record was saved.
+        overlay = f"machines/{db.id}/root_new.qcow2"
+        await driver_for(b.parts.pools, "team").create_overlay(overlay, db.disks[0].file, 2 * MIB)
+        command = ["qemu-io", "-c", "write -P 9 0 64k", a.cluster.pool / overlay]
+        subprocess.run(command, check=True, capture_output=True)  # noqa: ASYNC221
+        second = f"machines/{db.id}/root_other.qcow2"
+        await driver_for(b.parts.pools, "team").create_overlay(second, db.disks[0].file)
+        with pytest.raises(VmUnavailableError, match="cannot tell which volume"):
+            await settle(b.parts.pools, db)
+        (a.cluster.pool / second).unlink()
+        await until(b.parts.fence.engine.holds)
+        assert "during a task" in (await b.stranded())["db"]["why"]
+
+        a.cluster.removed["a"] = None
+        assert [vm["fate"] for vm in b.failover.recovery.node_removed("a")] == ["restarts"]
+        await until(lambda: b.parts.machines.has("db") and not state(b.parts, "db")["exposed"])
+        assert b.parts.inventory.machine("db").disks[0].size_bytes == 2 * MIB
+        assert first_byte(b.parts) == 9
+
+
+@pytest.mark.slow
+async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica_on_request(
+    cluster,
+):
+    async with cluster("ab") as (a, b):
+        settings = {"replicate_seconds": 3600, "on_node_loss": "restart"}
+        db = await create(a.parts, "db", start=False, **settings)
+        await snapshot(a.parts, "monday")
+        await next_round(a.parts)
+        await b.knows(db, lambda record: record.holder and record.spec["snapshots"])
+        described = {db.id: a.failover._hosted.description(db.id)}
+        await a.stop()
+        assert await b.failover._hosted.ranks(described, ["a"]) == {db.id: STOPPED_REPLICA}
+
+        result = await b.recover("db", node_is_off=True)
+        assert result["copied_at"]
+        assert "no snapshots" in result["warning"]
+        await a.boot()
+        await until(lambda: not a.parts.inventory.machines, "giving it up")
+        assert a.parts.trash_store.entries()
+        assert (await a.knows(db)).node == "b"
+
+
+@pytest.mark.slow
+async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
+    async with cluster("abc", failover=True, c={"shared_pools": ()}) as (a, b, c):
+        b.parts.admission.memory_limit = 100 * MIB
+        for name in ("db", "web"):
+            vm = await create(a.parts, name, pool="team", on_node_loss="restart")
+            await until(lambda vm=vm: not a.parts.fence.exposed(vm), "sharing it")
+            await b.knows(vm)
+            await c.knows(vm)
+
+        async def without_a(voters):
+            loss = (await c.failover.forecast.losses(voters))[0]
+            return sorted((vm["restarts_on"] or "", vm["why"]) for vm in loss["vms"])
+
+        (nowhere, why), fits = await without_a({"a": True, "b": True, "c": True})
+        assert (nowhere, fits) == ("", ("b", ""))
+        assert "b: 64" in why
+        assert "c: its disk root lies in the pool team, which is not shared" in why
+        [(_, why), _] = await without_a({"a": True, "b": True, "c": False})
+        assert "no quorum" in why
+        await b.parts.admission.cordon("repair")
+        assert all("b: it is cordoned" in why for _, why in await without_a({}))
+
+
+async def test_image_locks_return_once_the_old_qemu_has_released_them(host):
+    async with host.running() as parts:
+        db = await create(parts, "db", start=False)
+        await parts.inventory.update(db.id, taken=Taken(node="a", node_name="a", at=1.0))
+        await ended(parts, await parts.machines.start(OfVm(vm="db"), "test"))
+        assert await locked_volume(parts.pools, db)
