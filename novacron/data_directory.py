@@ -65,6 +65,11 @@ class DataDirectory(Record):
         return self.root / "state"
 
     @property
+    def voter_list(self) -> Path:
+        """Proof that this node has belonged to a shared state. It is backed up with the certificates."""
+        return self.pki / "voters.json"
+
+    @property
     def log(self) -> Path:
         return self.root / "log"
 

@@ -17,7 +17,7 @@ class StateStandIn:
     async def confirm_removal(self, node_id: str) -> None:
         self.confirmed_removal = node_id
 
-    async def recover(self, *, others_stay_off: bool) -> Mapping[str, Any]:
+    async def recover(self, *, others_stay_off: bool, start_over: bool) -> Mapping[str, Any]:
         if not others_stay_off:
             raise VoterRefusedError("this node does not go on alone yet")
         return await self.describe()

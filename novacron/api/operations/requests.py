@@ -245,6 +245,10 @@ class RecoverCluster(Request):
         False,
         description="That no other node that kept the state runs on anywhere, or will before it can reach this one.",
     )
+    start_over: bool = Field(
+        False,
+        description="No node has the state any more: begin a new one with this node's copy of the records.",
+    )
 
 
 class JoinRequest(Request):

@@ -28,7 +28,9 @@ class SharedState(Group):
     async def recover(self, caller: Caller, request: requests.RecoverCluster) -> JsonObject:
         """Go on with what this node has of the shared state, where most voters are lost for good. Refused
         while another voter runs, and without the word that the others stay off."""
-        return await self._state.recover(others_stay_off=request.others_stay_off)
+        return await self._state.recover(
+            others_stay_off=request.others_stay_off, start_over=request.start_over
+        )
 
     @property
     def _state(self) -> State:

@@ -51,6 +51,7 @@ def register(subparsers: Subparsers) -> None:
         "that come back get a new copy.",
         [
             ("novacron cluster recover --others-stay-off", "on the node that is left"),
+            ("novacron cluster recover --start-over --others-stay-off", "if no node has the state"),
         ],
         {"1": "it is not needed, or would put the state at risk; nothing was changed"},
     )
@@ -59,12 +60,20 @@ def register(subparsers: Subparsers) -> None:
         action="store_true",
         help="your word that none of the lost nodes runs on, cut off from here",
     )
+    parser.add_argument(
+        "--start-over",
+        action="store_true",
+        help="no node has the state any more: begin a new one with this node's copy of the records",
+    )
     add_shared_options(actions)
     setup.register(actions)
 
 
 def recover(args: argparse.Namespace) -> int:
     body = {"others_stay_off": args.others_stay_off}
+    if args.start_over:
+        # Older nodes refuse the field.
+        body["start_over"] = True
     answer = client_for(args).post("cluster/recover", body)
     print(as_json(answer) if args.json else _shown(answer))
     return 0

@@ -77,6 +77,10 @@ class Collections:
                     self._update_view(key, value)
         return self._views[collection.prefix][1]
 
+    def records(self) -> dict[str, bytes]:
+        """The whole copy, by the keys of the state."""
+        return dict(self._values)
+
     def subscribe(self, collection: Collection[Any], changed: Callable[[str], None]) -> None:
         """Call *changed* with the key of each record that is added, changed or deleted in the view."""
         self._subscribers.setdefault(collection.prefix, []).append(changed)

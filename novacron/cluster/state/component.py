@@ -67,6 +67,7 @@ class State(Announcer, ObservableComponent):
         self._address = network_settings.advertise_address or network_settings.listen_address
         self._data = data
         self._service: Service | None = None
+        self._recovering = trio.Lock()
         self._ready = trio.Event()
         self._wanted = trio.Event()
         self._opened = trio.Event()
@@ -111,7 +112,10 @@ class State(Announcer, ObservableComponent):
     @property
     def is_standalone(self) -> bool:
         """Whether this node has never had a peer or used the state, so that there is nobody to ask."""
-        return not (self._wanted.is_set() or self._data.state.exists() or self._network.has_members)
+        return not (self._wanted.is_set() or self._has_used_state() or self._network.has_members)
+
+    def _has_used_state(self) -> bool:
+        return self._data.state.exists() or self._data.voter_list.exists()
 
     async def service(self) -> Service:
         """This node's state service."""
@@ -127,16 +131,19 @@ class State(Announcer, ObservableComponent):
 
         return await describe(service)
 
-    async def recover(self, *, others_stay_off: bool) -> JsonObject:
-        """Go on with what this node has of the state; how it is then.
+    async def recover(self, *, others_stay_off: bool, start_over: bool = False) -> JsonObject:
+        """Go on with what this node has of the state, or *start_over* with a new one; how it is then.
 
         Raises:
           VoterRefusedError: that would put the state at risk, or is not needed.
         """
         service = await self.service()
+        from novacron.cluster.state import founding
         from novacron.cluster.state.voters.recovery import recover
 
-        await recover(service, others_stay_off=others_stay_off)
+        async with self._recovering:
+            action = founding.start_over if start_over else recover
+            await action(service, others_stay_off=others_stay_off)
         await service.mode.leave_gossip()
         return await self.describe()
 
@@ -146,7 +153,7 @@ class State(Announcer, ObservableComponent):
 
     async def _run(self) -> None:
         await self._ready.wait()
-        if not self._data.state.exists():
+        if not self._has_used_state():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wait_company)
                 await self._wanted.wait()

@@ -33,7 +33,7 @@ class VoterRequiredError(StateInvalidError):
 
 def voter_required() -> VoterRequiredError:
     return VoterRequiredError(
-        "only a voter can change the cluster's tokens and certificates",
+        "only a voter can change the cluster's tokens, certificates and voters",
         remedy="run the command on a voter; `novacron cluster status` lists them",
     )
 

@@ -56,6 +56,15 @@ class Keepers(Record):
     """Ids of those that answer for it."""
     copies: tuple[str, ...] = ()
     """Ids of those that have a copy and do not answer."""
+    origin: int = 0
+    """The epoch in which this file or etcd cluster began. Older releases do not say."""
+    replaces_from: int = 0
+    replaces_until: int = 0
+    """The range of origins of the states that this one continues or replaces."""
+
+    @property
+    def began(self) -> int:
+        return self.origin or self.epoch
 
 
 class About(Record):
@@ -78,6 +87,10 @@ class About(Record):
     """The condition that it waits for before it adds voters."""
     failure: str = ""
     """Why its etcd cannot start or keeps exiting. Older releases do not say."""
+    revision: int = 0
+    """The number of the last change that its etcd has; 0: that does not answer."""
+    bound_url: str = ""
+    """Where its etcd listens. After an address change the other members have to be told."""
 
 
 class Seating(Record):
@@ -187,14 +200,21 @@ def about_body(about: About) -> bytes:
 def read_about(body: bytes) -> About:
     found = unpack(body)
     keepers = found["keepers"]
-    return About._read(found | {"keepers": None if keepers is None else read_keepers(keepers)})
+    about = About._read(found | {"keepers": None if keepers is None else read_keepers(keepers)})
+    if type(about.revision) is not int:
+        raise _bad("a revision is no number")
+    _text(about.bound_url)
+    return about
 
 
 def read_keepers(found: Mapping[str, Any]) -> Keepers:
     read_revision((found["epoch"], found["number"]))
     nodes = tuple(_text(node) for node in found["nodes"])
     copies = tuple(_text(node) for node in found["copies"])
-    return Keepers._read({**found, "nodes": nodes, "copies": copies})
+    keepers = Keepers._read({**found, "nodes": nodes, "copies": copies})
+    if any(type(epoch) is not int for epoch in keepers[5:]):
+        raise _bad("an epoch is no number")
+    return keepers
 
 
 def _text(value: Any) -> str:

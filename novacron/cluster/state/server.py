@@ -24,7 +24,14 @@ from novacron.cluster.state.messages import (
     read_revision,
     unpack,
 )
-from novacron.cluster.state.store import Change, Entry, Revision, check_commit, check_key
+from novacron.cluster.state.store import (
+    CLUSTER_PREFIX,
+    Change,
+    Entry,
+    Revision,
+    check_commit,
+    check_key,
+)
 from novacron.errors import NovaCronError
 from novacron.network.session import PeerSession
 
@@ -39,13 +46,18 @@ class StateServer:
     Args:
       engine: What this node keeps the state in; None: it does not.
       is_voter: Whether the node with that id may change the records that grant access.
+      has_copy: Whether that node is a learner. Once promoted it may lead, and publish the voter list.
     """
 
     def __init__(
-        self, engine: Callable[[], Engine | None], is_voter: Callable[[str], bool]
+        self,
+        engine: Callable[[], Engine | None],
+        is_voter: Callable[[str], bool],
+        has_copy: Callable[[str], bool] = lambda node_id: False,
     ) -> None:
         self._engine = engine
         self._is_voter = is_voter
+        self._has_copy = has_copy
         self._polls: set[trio.CancelScope] = set()
         self._leaving = False
         self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
@@ -98,14 +110,18 @@ class StateServer:
         commits = [read_commit(row) for row in asked["commits"]]
         for commit in commits:
             check_commit(commit.expected, commit.changes)
-            grants_access = any(one.key.startswith(VOTERS_ONLY_PREFIX) for one in commit.changes)
-            if grants_access and not self._is_voter(sender):
+            if not all(self._may_change(sender, one.key) for one in commit.changes):
                 raise voter_required()
         check_key(asked["writer"])
         ticket = Ticket(asked["writer"], str(asked["request"]), read_revision(asked["seen"]))
         outcome = await engine.apply(ticket, commits)
         made = None if outcome.made is None else list(outcome.made)
         return {"made": made, "revision": list(outcome.revision)}
+
+    def _may_change(self, sender: str, key: str) -> bool:
+        if key.startswith(CLUSTER_PREFIX) and self._has_copy(sender):
+            return True
+        return not key.startswith((VOTERS_ONLY_PREFIX, CLUSTER_PREFIX)) or self._is_voter(sender)
 
     # --- Watches -----------------------------------------------------------------------------------
 

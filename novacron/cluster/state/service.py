@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -14,10 +15,11 @@ from novacron.cluster.members import MemberSync
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Engine
-from novacron.cluster.state.errors import StateError, VoterError
+from novacron.cluster.state.errors import StateAwayError, StateError, VoterError, voter_required
 from novacron.cluster.state.etcd.access import outside_members
-from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
+from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
+from novacron.cluster.state.founding import START_OVER, find_cluster_state, find_external_state
 from novacron.cluster.state.gossip.store import GossipStore
 from novacron.cluster.state.hybrid import HybridStore
 from novacron.cluster.state.keepers import KeeperList
@@ -37,6 +39,7 @@ from novacron.cluster.state.messages import (
 from novacron.cluster.state.mode import CHOSEN, Mode
 from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
+from novacron.cluster.state.succession import outdates_etcd, same_store
 from novacron.cluster.state.voters.ability import Abilities, Ability
 from novacron.cluster.state.voters.growth import KEEPERS, Growth
 from novacron.cluster.state.voters.handover import move
@@ -55,8 +58,9 @@ logger = logging.getLogger("novacron.state")
 _VOTES: Final = Gauge(
     "novacron_state_votes", "1 while this node's etcd serves the shared state, 0 while it should."
 )
+DATA_MISSING: Final = "its data is missing"
 LOOK_EVERY: Final = 3.0
-ASK_PEERS_EVERY_SECONDS: Final = 1.0
+ANSWER_SECONDS: Final = 3.0
 LEAVES_AFTER: Final = 60.0
 """Seconds; one that is just being seated is on no list for a moment."""
 
@@ -87,7 +91,7 @@ class Service:
         self.voter = Voter(directory.state / "etcd", node_id, security, directory.log / "etcd.log")
         self.embedded: EmbeddedState | None = None
         """Where the state lies in this node's file."""
-        self._file_epoch = 0
+        self.file_epoch = 0
         self.outside: list[EtcdEngine] = []
         """Ways to an etcd that the nodes do not run."""
         self._remote: dict[str, RemoteEngine] = {}
@@ -104,13 +108,9 @@ class Service:
             lambda: bool(self.outside) or self.is_voter(node_id),
         )
         self.members = MemberSync(network, self.collections)
-        self.keepers = KeeperList(
-            directory.state / "keepers.json",
-            security.certificates.cluster_hashes()[0],
-            network,
-            self.about,
-        )
-        self.serving = StateServer(self._own_engine, self.is_voter)
+        self._clusters = security.certificates.cluster_hashes()
+        self.keepers = KeeperList(directory, self._clusters, network, self.about, self._replacing)
+        self.serving = StateServer(self._own_engine, self.is_voter, self._has_copy)
         self.growth = Growth(
             node_id,
             network,
@@ -122,13 +122,18 @@ class Service:
         )
         self.handlers: Mapping[str, RequestHandler] = {
             ABOUT: self.keepers.hear,
-            READ: self.serving.read,
-            WRITE: self.serving.write,
-            WATCH: self.serving.watch,
+            READ: partial(self._serve, self.serving.read),
+            WRITE: partial(self._serve, self.serving.write),
+            WATCH: partial(self._serve, self.serving.watch),
             SEAT: self.take_seat,
             **self._gossip.exchange.handlers,
         }
         self._serves = False
+        self._revision = 0
+        self._verified = False
+        """Whether this node's etcd may be used; see :meth:`_start_voter`."""
+        self._growing = trio.CancelScope()
+        self._growth_pause = trio.Lock()
         self._found_failure = ""
         """Why etcd did not answer when the state was to move into it."""
         self._crl_failure = ""
@@ -165,7 +170,7 @@ class Service:
             return self.file
         keepers = self.keepers.current
         votes = keepers is not None and self.node_id in keepers.nodes
-        return self._local if votes and self.voter.running else None
+        return self._local if votes and self.voter.running and self._verified else None
 
     def is_voter(self, node_id: str) -> bool:
         """Whether that node holds the state: as a voter, or in its file while the cluster has no etcd."""
@@ -173,6 +178,14 @@ class Service:
         if keepers is None:
             return node_id == self.node_id and self.file is not None
         return node_id in keepers.nodes
+
+    def _has_copy(self, node_id: str) -> bool:
+        return self.keepers.current is not None and node_id in self.keepers.current.copies
+
+    async def _serve(self, handler: RequestHandler, session: PeerSession, body: bytes) -> bytes:
+        if not await self.keepers.may_serve(session):
+            return pack(failed(StateAwayError("this node does not have the cluster's state")))
+        return await handler(session, body)
 
     @property
     def founds(self) -> bool:
@@ -189,7 +202,11 @@ class Service:
     @property
     def is_founder(self) -> bool:
         """Whether a new cluster's state begins on this node."""
-        return self._security.certificates.holds_authority or self.settings.founder
+        certificates = self._security.certificates
+        # Every voter holds the CA key, but only one node has made the CA.
+        return (
+            certificates.holds_authority and certificates.joined is None
+        ) or self.settings.founder
 
     # --- Life --------------------------------------------------------------------------------------
 
@@ -204,10 +221,11 @@ class Service:
             self.in_cluster.set()
             await self.collections.open()
             return
-        await trio.to_thread.run_sync(self._load)
+        await trio.to_thread.run_sync(self.keepers.load)
         await self.collections.open()
         seating = await trio.to_thread.run_sync(lambda: self.voter.seating)
-        if self._has_file():
+        # A new file would be a second, empty state.
+        if self._has_file() and (self.keepers.current is None or self.state_file.exists()):
             embedded = EmbeddedState(self.state_file, self.directory)
             for notice in await embedded.open():
                 logger.warning(notice)
@@ -215,19 +233,10 @@ class Service:
             if head.moved:
                 await embedded.close()
             else:
-                self.embedded, self._file_epoch = embedded, head.epoch
+                self.embedded, self.file_epoch = embedded, head.epoch
                 if seating is not None:
                     # Cut short while the state was moved into it: what it has may be half of it.
                     await self.voter.unseat()
-
-    def _load(self) -> None:
-        """Blocks."""
-        cluster = self.keepers.load()
-        if cluster and cluster not in self._security.certificates.cluster_hashes():
-            # This node has joined another one since. What it kept there would be the newer here.
-            kept = self.directory.quarantine(self.directory.state)
-            self.keepers.current = None
-            logger.warning("the state of the cluster that this node has left lies in %s", kept)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -235,17 +244,21 @@ class Service:
             nursery.start_soon(self.mode.run)
             nursery.start_soon(self.collections.run)
             nursery.start_soon(self.members.run)
-            await (self._begin_outside() if self.outside else self._keep())
+            if self.outside:
+                may_found = self._security.certificates.joined is None or self.settings.founder
+                await find_external_state(self, self._clusters, may_found)
+            else:
+                await self._keep()
 
     async def _keep(self) -> None:
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 self.ability = await trio.to_thread.run_sync(self._abilities.find)
-                nursery.start_soon(self.voter.run)
                 nursery.start_soon(self.keepers.run)
-                nursery.start_soon(self._find_cluster_state)
-                nursery.start_soon(self.growth.run)
+                nursery.start_soon(find_cluster_state, self)
+                await self._start_voter(nursery)
+                nursery.start_soon(self._grow)
                 nursery.start_soon(self._look)
         finally:
             # Only now does nobody here use them any more.
@@ -253,43 +266,65 @@ class Service:
                 await self.serving.aclose()
                 await self.voter.member.aclose()
 
-    async def _find_cluster_state(self) -> None:
-        """Adopt the state that the peers know, or declare this node's file to be it if they know none.
+    async def _start_voter(self, nursery: trio.Nursery) -> None:
+        """The only voter needs nobody for a quorum, even if its data is from a backup. So it first asks the
+        node with the copy, which may have a newer list or newer changes."""
+        keepers, copied = self.keepers.current, 0
+        if keepers is not None and keepers.nodes == (self.node_id,) and keepers.copies:
+            reports = await self.keepers.survey(keepers.copies)
+            if self.keepers.current == keepers:
+                copied = max((about.revision for about in reports.values()), default=0)
+        nursery.start_soon(self.voter.run)
+        if copied and self.voter.seating is not None and not self.voter.lost:
+            with contextlib.suppress(StateError):
+                await self.voter.wait_started()
+                if (await self.voter.member.standing()).revision < copied:
+                    await self.set_etcd_aside()
+        self._verified = True
 
-        A founder without ``state/`` may be new, or restored from a backup. Only its peers can tell. If it
-        did not ask them, its empty state would have the newest epoch and replace the cluster's.
-        """
-        while self.keepers.current is None:
-            may_found = self.embedded is not None and self.is_founder
-            if may_found and await self.keepers.ask_all() and self.keepers.current is None:
-                await self.keepers.adopt(Keepers(self._file_epoch, 0, "embedded", (self.node_id,)))
-            if self.keepers.current is None:
-                with trio.move_on_after(ASK_PEERS_EVERY_SECONDS):
-                    await self.network.wait_sessions_changed()
-        if self.embedded is not None and self.file is None:
-            logger.info(
-                "the cluster has a shared state already: this node uses it, not its own file"
-            )
-            unused, self.embedded = self.embedded, None
-            with trio.CancelScope(shield=True):
-                await unused.close()
+    async def _grow(self) -> None:
+        while True:
+            with trio.CancelScope() as self._growing:
+                async with self._growth_pause:
+                    await self.keepers.settled()
+                await self.growth.run()
+            self.growth.leads = False
+
+    @contextlib.asynccontextmanager
+    async def growth_paused(self) -> AsyncIterator[None]:
+        """Change no voters and publish no list meanwhile."""
+        async with self._growth_pause:
+            self._growing.cancel()
+            yield
+
+    async def _replacing(self, known: Keepers | None, offered: Keepers) -> None:
+        """Stop using what this node has of another state than the one that a peer has *offered*."""
+        another = known is None or not same_store(offered, known)
+        named = offered.engine == "embedded" and offered.nodes == (self.node_id,)
+        if self.embedded is not None and not (named and offered.epoch == self.file_epoch):
+            logger.info("the cluster has a shared state already: this node's file is not used")
+            self._growing.cancel()
+            unused, self.embedded, another = self.embedded, None, True
+            if named:
+                # Or the next boot would take it for the file that is lost.
+                with contextlib.suppress(NovaCronError):
+                    await unused.move_out()
+            await unused.close()
+        if known is not None and self.voter.seating and outdates_etcd(offered, known, self.node_id):
+            self._growing.cancel()
+            another = True
+            await (self.set_etcd_aside() if known.nodes == (self.node_id,) else self.voter.unseat())
+        if another:
             self._decided.forget_revisions()
             self.collections.reload()
-        self.in_cluster.set()
 
-    async def _begin_outside(self) -> None:
-        """Have the state begin there, by whichever node is the first."""
-        failure = ""
-        while True:
-            for engine in self.outside:
-                try:
-                    await found_state(engine.member)
-                    return
-                except StateError as exc:
-                    if str(exc) != failure:
-                        logger.warning("the etcd of dwcp.ass.endpoints cannot be used: %s", exc)
-                    failure = str(exc)
-            await trio.sleep(1.0)
+    async def set_etcd_aside(self) -> None:
+        """Stop this node's etcd for good, and keep its data for the operator."""
+        await self.voter.stop()
+        with contextlib.suppress(OSError):
+            kept = await trio.to_thread.run_sync(self.directory.quarantine, self.voter.directory)
+            logger.warning("the data of this node's etcd is outdated; it is in %s", kept)
+        await self.voter.unseat()
 
     def _expelled(self, node_id: str, why: NovaCronError) -> None:
         self.growth.expelled.add(node_id)
@@ -308,11 +343,13 @@ class Service:
             if self.voter.running:
                 await self._update_crl()
                 try:
-                    standing = await self.voter.member.standing()
-                    self._serves = standing.leader != 0
+                    # An etcd that was started without a quorum accepts, and does not answer.
+                    with trio.fail_after(ANSWER_SECONDS):
+                        standing = await self.voter.member.standing()
+                    self._serves, self._revision = standing.leader != 0, standing.revision
                     await look_after(self.voter, standing, self._turn())
-                except StateError as exc:
-                    self._serves = False
+                except (StateError, trio.TooSlowError) as exc:
+                    self._serves, self._revision = False, 0
                     logger.debug("etcd of this node: %s", exc)
             if self.voter.seating is not None:
                 _VOTES.set(float(self._serves))
@@ -343,6 +380,9 @@ class Service:
         if self.file is not None:
             failure = self._etcd_failure()
             return f"etcd of this node does not run: {failure}" if failure else ""
+        if keepers is not None and not any(map(self.network.session, keepers.nodes)):
+            for node in self.keepers.refused():
+                return f"{self.name_of(node)} names other voters, but no known voter confirms that"
         if keepers is None or self.node_id not in keepers.nodes:
             return ""
         if self.voter.running:
@@ -355,7 +395,13 @@ class Service:
             return self.voter.failure or self._found_failure
         keepers = self.keepers.current
         if keepers is not None and self.node_id in keepers.nodes and self.voter.seating is None:
-            return f"its data is missing from {self.voter.directory}"
+            missing = f"{DATA_MISSING} from {self.directory.state}"
+            if len(keepers.nodes) > 1:
+                return missing
+            if keepers.copies:
+                copy = self.name_of(keepers.copies[0])
+                return f"{missing}; run `novacron cluster recover` on {copy}, which has a copy"
+            return f"{missing}; restore it, or run `{START_OVER}`"
         return self.voter.failure
 
     async def _leave(self) -> None:
@@ -414,21 +460,14 @@ class Service:
             self.growth.leads,
             self.growth.coming if self.growth.leads else "",
             self._etcd_failure(),
+            self._revision if self.voter.running else 0,
+            "" if seating is None else seating.url,
         )
 
     def name_of(self, node_id: str) -> str:
         """As people call it."""
         names = {row["node_id"]: row["name"] for row in self.network.nodes()}
         return names.get(node_id) or node_id[:8]
-
-    async def said_by(self, node_id: str) -> About | None:
-        """That node's current report; None: it is not reached."""
-        if self.network.session(node_id) is None:
-            try:
-                await self.network.reach(node_id)
-            except NovaCronError:
-                return None
-        return await self.keepers.ask(node_id)
 
     async def restart_voter(self, *, alone: bool) -> None:
         """Start this node's etcd anew; *alone*: as the only member, whoever else there was."""
@@ -439,9 +478,10 @@ class Service:
 
     async def adopt_file(self, embedded: EmbeddedState, keepers: Keepers) -> None:
         """Keep the state in *embedded* from now on, and not in etcd."""
-        self.embedded = embedded
+        self.embedded, self.file_epoch = embedded, keepers.epoch
         await self.voter.unseat()
         await self.keepers.adopt(keepers)
+        self.collections.reload()
 
     async def found(self) -> None:
         """Move the state into an etcd of this node."""
@@ -475,6 +515,11 @@ class Service:
         """Handler of :data:`~novacron.cluster.state.messages.SEAT`."""
         try:
             asked = unpack(body)["seating"]
+            # The leader may have published its list a moment ago.
+            await self.keepers.ask(session.node_id)
+            keepers = self.keepers.current
+            if keepers is None or keepers.engine != "etcd" or session.node_id not in keepers.nodes:
+                raise voter_required()
             if asked is None:
                 await self.voter.unseat()
             else:

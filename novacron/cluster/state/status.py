@@ -5,8 +5,10 @@ from __future__ import annotations
 import trio
 
 from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.etcd.engine import NO_STATE
+from novacron.cluster.state.founding import START_OVER
 from novacron.cluster.state.messages import About, Keepers
-from novacron.cluster.state.service import Service
+from novacron.cluster.state.service import DATA_MISSING, Service
 from novacron.cluster.state.voters.core import Seat, has_majority, loss
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
@@ -56,7 +58,8 @@ async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
     ]
     leader = _leader(keepers, seats, said)
     failures = [
-        f"etcd on {names.get(node, node[:8])} fails: {said[node].failure}"
+        f"{'etcd' if keepers.engine == 'etcd' or _up(keepers, node, said) else 'the state'} "
+        f"on {names.get(node, node[:8])} fails: {said[node].failure}"
         for node in seated
         if node in said and said[node].failure
     ]
@@ -106,7 +109,9 @@ def _up(keepers: Keepers, node: str, said: dict[str, About]) -> bool:
     if about is None:
         return False
     # One that runs and does not serve is there, and waits for the others.
-    return keepers.engine == "embedded" or about.state != "down"
+    return not about.failure.startswith(DATA_MISSING) and (
+        keepers.engine == "embedded" or about.state != "down"
+    )
 
 
 def _leader(keepers: Keepers, seats: list[Seat], said: dict[str, About]) -> str | None:
@@ -145,6 +150,8 @@ async def _outside(service: Service) -> JsonObject:
         try:
             with trio.fail_after(REACHED_WITHIN):
                 standing = await engine.member.standing()
+                if standing.leader and not await engine.has_state():
+                    why = f"; {NO_STATE}: restore it, or run `{START_OVER}`"
             up, leads, version = True, standing.leader == standing.id, standing.version
         except (StateError, trio.TooSlowError) as exc:
             why = f"; {exc}"

@@ -29,6 +29,12 @@ MOST_CHANGES: Final = 100
 """Changes of one commit, and keys that it compares; etcd takes 128."""
 WITHIN: Final = 15.0
 """Seconds for a call where nothing else is said: a new leader is there after 1 to 3."""
+CLUSTER_PREFIX: Final = "cluster/"
+"""Of the keys about the state itself, which only the nodes that hold it may change."""
+STARTED_OVER: Final = "cluster/started-over"
+"""Exists in a state that an operator has put in the place of a lost one."""
+AWAITS_START_OVER: Final = "vm/awaits-start-over/"
+"""Before the id of each node whose fail-over VMs belong to another state."""
 
 
 class Revision(Record):

@@ -23,6 +23,7 @@ from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
 from novacron.orchestration.containment import contained, keep_running
 from novacron.orchestration.failover.contract import Hosted
 from novacron.orchestration.failover.core import Seen, may_try, pause, step
+from novacron.orchestration.failover.reclaim import Reclaim
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -69,6 +70,7 @@ class Failover:
         self._heart = Heart(store, node, self._fenced, now)
         self.lookout = Lookout(store, node, now, removed)
         self._owners = Owners(store, node, OWNER)
+        self._reclaim = Reclaim(store, node, hosted, OWNER, now)
         self._owned: dict[str, Revision] = {}
         """The machines that this node may run during its term, with their fencing tokens."""
         self._others: dict[str, Owner] = {}
@@ -164,6 +166,8 @@ class Failover:
         async with self._pulse:
             if self._has_left:
                 return
+            if not self.holds():
+                await self._reclaim.check()
             await self._heart.beat()
         if self._doubt:
             async with self._turn:

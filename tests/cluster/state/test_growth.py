@@ -59,19 +59,30 @@ async def grow(nodes: list[StateNode]) -> None:
 
 
 async def restore_first(nodes: list[StateNode], nursery: trio.Nursery) -> None:
-    """The CA node comes back from a backup without state/: it founds no second state."""
-    first, second, _ = nodes
+    """The CA node comes back from a backup of its time alone. With a new node that knows nothing either it
+    founds a second state, of a later epoch, which gives way to the real one."""
+    first, second, third = nodes
     before = second.service.keepers.current
     assert before is not None
     await first.stop()
-    shutil.rmtree(first.service.directory.state)
+    directory = first.service.directory
+    shutil.rmtree(directory.state)
+    directory.voter_list.unlink()
+    for path in directory.root.glob("**/members.json"):
+        path.unlink()
     await first.start(nursery)
-    # Alone it has an empty file, whose epoch is newer than the cluster's.
     assert await first.service.store.get("a") is None
-    assert first.service.keepers.current is None
     assert not first.service.in_cluster.is_set()
-    await first.trust.network.reach(second.trust.address)
-    await until(first.service.in_cluster.is_set)
+    (root := directory.root.with_name("n4")).mkdir()
+    new = StateNode(4, root)
+    await new.trust.join(first.trust)
+    await new.start(nursery, first)
+    await until(lambda: (k := first.service.keepers.current) and k.engine == "etcd")
+    for node in (second, third):
+        await first.trust.network.reach(node.trust.address)
+    await until(lambda: (k := new.service.keepers.current) and k.epoch == before.epoch)
+    assert await value_of(new, "a") == b"1"
+    await new.stop()
     assert await value_of(first, "a") == b"1"
     await until(lambda: all(map(serves, nodes)) and first.service._own_engine() is not None)
     for node in nodes:

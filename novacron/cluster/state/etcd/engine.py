@@ -18,6 +18,7 @@ EPOCH: Final = "/nc/own/epoch"
 """Its value is the epoch; a state without it has not begun."""
 WRITERS: Final = "/nc/own/writer/"
 """Before the name of each writer; the value is its last request."""
+NO_STATE: Final = "that etcd holds no shared state"
 
 
 class EtcdEngine:
@@ -59,11 +60,14 @@ class EtcdEngine:
         epoch, found = (each["response_range"] for each in answer["responses"])
         return found, Revision(self._epoch(epoch), int(answer["header"]["revision"]))
 
+    async def has_state(self) -> bool:
+        return bool((await self.member.ask("kv/range", {"key": text(EPOCH)})).get("kvs"))
+
     def _epoch(self, found: JsonObject) -> int:
         """Raises StateAwayError: there is none."""
         rows = found.get("kvs")
         if not rows:
-            raise StateAwayError(self.name, why="the state has not begun there")
+            raise StateAwayError(self.name, why=NO_STATE)
         return int(b64decode(rows[0]["value"]))
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:

@@ -21,7 +21,6 @@ from novacron.cluster.state.keepers import KeeperList
 from novacron.cluster.state.messages import (
     SEAT,
     About,
-    Keepers,
     Seating,
     pack,
     raise_failure,
@@ -269,7 +268,7 @@ class Growth:
             revision = entry.revision
         else:
             revision = await self._store.put(KEEPERS, value)
-        await self._keepers.adopt(Keepers(revision.epoch, revision.number, "etcd", nodes, copies))
+        await self._keepers.announce(revision, nodes, copies)
 
     # --- What is done ------------------------------------------------------------------------------
 

@@ -8,7 +8,6 @@ from typing import Final
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.etcd.engine import KEYS, found_state, text
 from novacron.cluster.state.etcd.member import Member
-from novacron.cluster.state.store import Entry
 
 BATCH_BYTES: Final = 512 * 1024
 BATCH_KEYS: Final = 64
@@ -24,26 +23,30 @@ async def move(state: EmbeddedState, member: Member) -> None:
     while True:
         page = await state.page("", after, None, eventual=False)
         assert page is not None
-        for batch in _batches(page.entries):
-            puts = [
-                {"request_put": {"key": text(KEYS + entry.key), "value": text(entry.value)}}
-                for entry in batch
-            ]
-            await member.ask("kv/txn", {"success": puts})
+        await fill(member, [(entry.key, entry.value) for entry in page.entries])
         if not page.more:
             break
         after = page.entries[-1].key
     await found_state(member, (await state.head()).epoch)
 
 
-def _batches(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
-    batch: list[Entry] = []
+async def fill(member: Member, entries: Sequence[tuple[str, bytes]]) -> None:
+    """Put the keys and values of *entries* into an etcd that has no state yet."""
+    for batch in _batches(entries):
+        puts = [
+            {"request_put": {"key": text(KEYS + key), "value": text(value)}} for key, value in batch
+        ]
+        await member.ask("kv/txn", {"success": puts})
+
+
+def _batches(entries: Sequence[tuple[str, bytes]]) -> Iterator[list[tuple[str, bytes]]]:
+    batch: list[tuple[str, bytes]] = []
     size = 0
-    for entry in entries:
-        if batch and (len(batch) == BATCH_KEYS or size + len(entry.value) > BATCH_BYTES):
+    for key, value in entries:
+        if batch and (len(batch) == BATCH_KEYS or size + len(value) > BATCH_BYTES):
             yield batch
             batch, size = [], 0
-        batch.append(entry)
-        size += len(entry.value) + len(entry.key)
+        batch.append((key, value))
+        size += len(value) + len(key)
     if batch:
         yield batch

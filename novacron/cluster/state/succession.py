@@ -1,0 +1,93 @@
+"""Which of two voter lists counts, and the copy of the list that outlives ``state/``.
+
+Epochs are times, so a state that a restored node begins by mistake has the highest one. Each list therefore
+says which earlier states it replaces, and a state that it does not name wins over it.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from pathlib import Path
+
+from novacron.cluster.state.engine import next_epoch
+from novacron.cluster.state.messages import Keepers, read_keepers
+from novacron.cluster.state.store import Revision
+from novacron.durable import make_directory, write_durably
+from novacron.errors import NovaCronError
+
+logger = logging.getLogger("novacron.state")
+
+
+def supersedes(offered: Keepers, known: Keepers | None) -> bool:
+    if known is None:
+        return True
+    if same_store(offered, known):
+        return offered[:2] > known[:2]
+    if offered.began > known.began:
+        return _replaces(offered, known)
+    return not _replaces(known, offered)
+
+
+def same_store(one: Keepers, other: Keepers) -> bool:
+    """Whether both lists are of the same file or etcd cluster."""
+    return one.epoch == other.epoch or one.began == other.began
+
+
+def _replaces(later: Keepers, earlier: Keepers) -> bool:
+    # The lists of older releases do not say, and replace whatever was before them.
+    return not later.origin or later.replaces_from <= earlier.began <= later.replaces_until
+
+
+def founded(file_epoch: int, node: str) -> Keepers:
+    """The first list of a cluster, which replaces no other."""
+    origin = next_epoch(file_epoch)
+    return Keepers(file_epoch, 0, "embedded", (node,), (), origin, file_epoch, origin)
+
+
+def recovered(epoch: int, engine: str, node: str) -> Keepers:
+    """The list after an operator's decision, which replaces all before it."""
+    return Keepers(epoch, 0, engine, (node,), (), epoch, 0, epoch)
+
+
+def continued(
+    known: Keepers | None, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]
+) -> Keepers:
+    """The list that the leader of the voters publishes after *known*."""
+    plain = Keepers(revision.epoch, revision.number, "etcd", nodes, copies)
+    if known is None:
+        return plain
+    return plain._replace(
+        origin=known.began if known.engine == "etcd" else revision.epoch,
+        replaces_from=known.replaces_from,
+        replaces_until=known.replaces_until
+        if known.engine == "etcd" and known.origin
+        else known.began,
+    )
+
+
+def outdates_etcd(offered: Keepers, known: Keepers, node: str) -> bool:
+    """Whether the etcd data of *node*, which went by *known*, is of another state than the peer's *offered*."""
+    if not same_store(offered, known):
+        # A leader of an older release publishes no origin after `cluster restore`.
+        return bool(offered.origin) or node not in (*offered.nodes, *offered.copies)
+    # Nobody but the only voter changes the voters. If it has not heard of that, it is from a backup.
+    return known.nodes == (node,) and (len(offered.nodes) > 2 or node not in offered.nodes)
+
+
+def load(path: Path) -> tuple[str, Keepers | None]:
+    """The cluster and the list in *path*; none where it is missing or damaged. Blocks."""
+    try:
+        body = json.loads(path.read_bytes())
+        return str(body["cluster"]), read_keepers(body["keepers"])
+    except FileNotFoundError:
+        return "", None
+    except (OSError, ValueError, KeyError, TypeError, NovaCronError) as exc:
+        logger.warning("ignoring the unreadable voter list %s: %s", path, exc)
+        return "", None
+
+
+def save(path: Path, cluster: str, keepers: Keepers) -> None:
+    """Blocks. Raises OSError."""
+    make_directory(path.parent)
+    write_durably(path, json.dumps({"cluster": cluster, "keepers": keepers._asdict()}).encode())

@@ -1,0 +1,92 @@
+"""Decides who runs a fail-over VM when the shared state that named its owner is lost.
+
+After a fail-over two nodes have the VM on record, until the first one returns. A new state names no owner,
+so each would take the VM for its own. A node recognises such a state by its missing heartbeat.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from novacron.cluster.fence.heart import BEATS
+from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.store import AWAITS_START_OVER, STARTED_OVER, Expect, Put, StateStore
+from novacron.orchestration.failover.contract import Hosted
+
+log = logging.getLogger("novacron.failover")
+
+RECLAIMED: Final = "vm/reclaimed/"
+"""Before the id of each VM of the lost state: the node that came first. It stays, because the owner record
+is deleted during tasks, and the other node may return at any time."""
+HEAD_START_SECONDS: Final = 10.0
+"""For the nodes whose VMs still run, frozen: theirs are the current copies."""
+
+
+class Reclaim:
+    """
+    Args:
+      owner_prefix: Of the keys that name the owner of each VM.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        node: str,
+        hosted: Hosted,
+        owner_prefix: str,
+        now: Callable[[], float],
+    ) -> None:
+        self._store = store
+        self._node = node
+        self._hosted = hosted
+        self._owner_prefix = owner_prefix
+        self._now = now
+        self._waiting_since: float | None = None
+
+    async def check(self) -> None:
+        """Call before a heartbeat without a lease. Raises StateError: this node must not send one yet."""
+        if not self._hosted.ids() or await self._store.get(BEATS + self._node) is not None:
+            return
+        owners = (await self._store.list(self._owner_prefix)).entries
+        owned = {entry.key.removeprefix(self._owner_prefix) for entry in owners}
+        unowned = set(self._hosted.marked()) - owned
+        if await self._store.get(STARTED_OVER) is None:
+            if unowned:
+                await self._wait_for_operator()
+            return
+        if unowned and not any(map(self._hosted.runs, unowned)):
+            self._give_head_start()
+        for id in sorted(set(self._hosted.ids()) - owned):
+            if not await self._claim(id) and id in unowned:
+                log.warning("another node has reclaimed this VM", extra={"vm": id})
+                await self._hosted.drop(id)
+        self._waiting_since = None
+
+    async def _wait_for_operator(self) -> None:
+        key = AWAITS_START_OVER + self._node
+        if await self._store.get(key) is None:
+            await self._store.put(key, b"")
+        raise StateAwayError(
+            "the fail-over VMs of this node do not run",
+            why="the shared state is not the one that recorded their owners",
+            remedy="connect this node to the other voters; if their state is lost: novacron cluster "
+            "recover --start-over",
+        )
+
+    def _give_head_start(self) -> None:
+        if self._waiting_since is None:
+            self._waiting_since = self._now()
+        if self._now() - self._waiting_since < HEAD_START_SECONDS:
+            raise StateAwayError(
+                "the fail-over VMs of this node do not run yet",
+                why="the cluster has started over, and nodes with running VMs reclaim theirs first",
+            )
+
+    async def _claim(self, id: str) -> bool:
+        key, node = RECLAIMED + id, self._node.encode()
+        if await self._store.commit([Expect(key, None)], [Put(key, node)]) is not None:
+            return True
+        entry = await self._store.get(key)
+        return entry is not None and entry.value == node

@@ -1,0 +1,136 @@
+"""A cluster has one state, whatever is restored or wiped, and only voters say who votes."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+import trio
+
+from bench.servers.etcd import EtcdCluster
+from novacron.cluster.state import founding
+from novacron.cluster.state.errors import StateAwayError, VoterRefusedError, VoterRequiredError
+from novacron.cluster.state.etcd.engine import text
+from novacron.cluster.state.messages import (
+    ABOUT,
+    SEAT,
+    Keepers,
+    about_body,
+    pack,
+    raise_failure,
+    unpack,
+)
+from novacron.cluster.state.status import describe
+from novacron.cluster.state.store import STARTED_OVER, Revision
+from novacron.cluster.state.succession import continued, founded, recovered, supersedes
+from tests.cluster.state.nodes import StateNode, state_nodes
+from tests.network.conftest import until
+
+
+@pytest.fixture(autouse=True)
+def short_probe(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(founding, "PROBE_SECONDS", 2.0)
+
+
+def moved(known: Keepers, epoch: int) -> Keepers:
+    return continued(known, Revision(epoch, 5), ("a",), ())
+
+
+FILE = Keepers(100, 0, "embedded", ("a",), (), 110, 100, 110)
+LIVE = moved(FILE, 120)
+OLD_RELEASE = Keepers(120, 9, "etcd", ("a", "b", "c"))
+AGAIN = founded(200, "a")
+
+
+@pytest.mark.parametrize(
+    ("winner", "loser"),
+    [
+        (LIVE, FILE),
+        (LIVE, Keepers(*FILE[:5])),
+        (OLD_RELEASE, LIVE),
+        # The first node was restored, and has founded or moved a state by itself.
+        (LIVE, moved(FILE, 300)),
+        (LIVE, AGAIN),
+        (LIVE, founded(50, "a")),
+        (LIVE, moved(AGAIN, AGAIN.origin + 1)),
+        (OLD_RELEASE, moved(AGAIN, AGAIN.origin + 1)),
+        (FILE, AGAIN),
+        # An operator has decided.
+        (recovered(300, "etcd", "c"), LIVE),
+        (moved(recovered(300, "embedded", "b"), 310), LIVE),
+        (Keepers(300, 0, "etcd", ("c",)), LIVE),
+        (moved(LIVE, 300), LIVE),
+    ],
+)
+def test_which_voter_list_counts(winner: Keepers, loser: Keepers) -> None:
+    assert supersedes(winner, loser)
+    assert not supersedes(loser, winner)
+
+
+@pytest.mark.slow
+async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> None:
+    async with (
+        state_nodes(tmp_path, 2, voters=1) as (first, second),
+        trio.open_nursery() as nursery,
+    ):
+        await until(second.service.in_cluster.is_set)
+        await second.service.store.put("c/things/a", b"1")
+        await until(second.service.collections.records)
+        with pytest.raises(VoterRefusedError, match="not lost"):
+            await founding.start_over(second.service, others_stay_off=True)
+        await check_a_non_voter_changes_no_voters(first, second)
+
+        await first.stop()
+        shutil.rmtree(first.service.directory.state)
+        await first.start(nursery, second)
+        with pytest.raises(StateAwayError):
+            await first.service.store.get("c/things/a", within=0.3)
+        assert "--start-over" in first.service.trouble
+        assert "--start-over" in (await describe(first.service))["why"]
+        with pytest.raises(VoterRefusedError, match="would run twice"):
+            await founding.start_over(first.service, others_stay_off=False)
+        await founding.start_over(first.service, others_stay_off=True)
+        assert await second.service.store.get(STARTED_OVER) is not None
+        assert not first.service.trouble
+        await first.stop()
+
+
+async def check_a_non_voter_changes_no_voters(voter: StateNode, other: StateNode) -> None:
+    known = voter.service.keepers.current
+    assert known is not None
+    session = await other.trust.session(voter.trust)
+    for claimed in (
+        known._replace(number=9, nodes=(voter.id, other.id)),
+        recovered(known.origin + 9, "embedded", other.id),
+    ):
+        await session.request(ABOUT, about_body(other.service.about()._replace(keepers=claimed)))
+        assert voter.service.keepers.current == known
+    with pytest.raises(VoterRequiredError):
+        raise_failure(unpack(await session.request(SEAT, pack({"seating": None}))))
+    with pytest.raises(VoterRequiredError):
+        await other.service.store.put("cluster/keepers", b"[]")
+
+
+@pytest.mark.slow
+async def test_a_wiped_external_etcd_gets_no_second_state(tmp_path: Path) -> None:
+    with EtcdCluster(1) as etcd:
+        endpoints = (etcd.members[0].client,)
+        async with (
+            state_nodes(tmp_path, 1, endpoints=endpoints) as (node,),
+            trio.open_nursery() as nursery,
+        ):
+            await node.service.store.put("c/things/a", b"1")
+            await until(node.service.collections.records)
+            await until(node.service.directory.voter_list.exists)
+            everything = {"key": text("/nc/"), "range_end": text("/nc0")}
+            await node.stop()
+            await node.service.outside[0].member.ask("kv/deleterange", everything)
+            await node.service.outside[0].member.aclose()
+            await node.start(nursery)
+            with pytest.raises(StateAwayError, match="holds no shared state"):
+                await node.service.store.get("c/things/a", within=0.5)
+            assert "--start-over" in (await describe(node.service))["why"]
+            await founding.start_over(node.service, others_stay_off=True)
+            assert await node.service.store.get("c/things/a") is not None
+            await node.stop()
