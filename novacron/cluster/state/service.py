@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -41,6 +42,7 @@ from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.succession import outdates_etcd, same_store
 from novacron.cluster.state.voters.ability import Abilities, Ability
+from novacron.cluster.state.voters.addresses import Addresses
 from novacron.cluster.state.voters.growth import KEEPERS, Growth
 from novacron.cluster.state.voters.handover import move
 from novacron.cluster.state.voters.process import Voter
@@ -88,7 +90,10 @@ class Service:
         self.state_file = directory.state / "state.db"
         self._abilities = Abilities(security, address, settings.port)
         self.ability = Ability("", "", "it is just starting")
-        self.voter = Voter(directory.state / "etcd", node_id, security, directory.log / "etcd.log")
+        self.voter = Voter(directory, node_id, security, self._write_deny_list)
+        self._serials: dict[str, str] = {}
+        self._admitted = ("", 0.0)
+        """The node that is becoming a learner, and until when it may."""
         self.embedded: EmbeddedState | None = None
         """Where the state lies in this node's file."""
         self.file_epoch = 0
@@ -260,6 +265,7 @@ class Service:
                 await self._start_voter(nursery)
                 nursery.start_soon(self._grow)
                 nursery.start_soon(self._look)
+                nursery.start_soon(Addresses(self, self._security).run)
         finally:
             # Only now does nobody here use them any more.
             with trio.CancelScope(shield=True):
@@ -341,7 +347,7 @@ class Service:
         """See what has changed on this host, and keep its etcd well."""
         while True:
             if self.voter.running:
-                await self._update_crl()
+                await self._update_deny_list()
                 try:
                     # An etcd that was started without a quorum accepts, and does not answer.
                     with trio.fail_after(ANSWER_SECONDS):
@@ -357,13 +363,27 @@ class Service:
             await trio.sleep(LOOK_EVERY if self._serves or not self.voter.running else 0.2)
             self.ability = await trio.to_thread.run_sync(self._abilities.find)
 
-    async def _update_crl(self) -> None:
+    async def admit(self, node_id: str) -> None:
+        """Open this node's etcd to a new learner, which is on no list before it has started."""
+        self._admitted = node_id, time.monotonic() + LEAVES_AFTER
+        await self._update_deny_list()
+
+    def _write_deny_list(self) -> None:
+        """Blocks."""
+        keepers, (admitted, until) = self.keepers.current, self._admitted
+        allowed = {self.node_id, *((*keepers.nodes, *keepers.copies) if keepers else ())}
+        if time.monotonic() < until:
+            allowed.add(admitted)
+        self.voter.deny_list.update(allowed, self._serials)
+
+    async def _update_deny_list(self) -> None:
         """Also without a quorum: a revoked peer must be refused then, too."""
+        self._serials = {one.serial: one.node_id for one in self.network.sessions()}
         try:
-            await trio.to_thread.run_sync(self.voter.update_crl)
+            await trio.to_thread.run_sync(self._write_deny_list)
         except OSError as exc:
             if exc.strerror != self._crl_failure:
-                logger.warning("cannot give etcd the current revocation list: %s", exc)
+                logger.warning("cannot give etcd the list of certificates to refuse: %s", exc)
             self._crl_failure = exc.strerror or ""
         else:
             self._crl_failure = ""
@@ -402,7 +422,8 @@ class Service:
                 copy = self.name_of(keepers.copies[0])
                 return f"{missing}; run `novacron cluster recover` on {copy}, which has a copy"
             return f"{missing}; restore it, or run `{START_OVER}`"
-        return self.voter.failure
+        failure, why_not = self.voter.failure, self.ability.why_not
+        return f"{failure}; {why_not}" if failure and why_not and not self.ability.url else failure
 
     async def _leave(self) -> None:
         """A member that was taken out while its node was away ends as soon as it is started, for ever."""

@@ -35,6 +35,9 @@ def same_store(one: Keepers, other: Keepers) -> bool:
 
 
 def _replaces(later: Keepers, earlier: Keepers) -> bool:
+    if not earlier.origin and (earlier.engine, later.engine) == ("embedded", "etcd"):
+        # An older release has relayed the file's list without its origin.
+        return True
     # The lists of older releases do not say, and replace whatever was before them.
     return not later.origin or later.replaces_from <= earlier.began <= later.replaces_until
 
@@ -42,7 +45,7 @@ def _replaces(later: Keepers, earlier: Keepers) -> bool:
 def founded(file_epoch: int, node: str) -> Keepers:
     """The first list of a cluster, which replaces no other."""
     origin = next_epoch(file_epoch)
-    return Keepers(file_epoch, 0, "embedded", (node,), (), origin, file_epoch, origin)
+    return Keepers(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
 
 
 def recovered(epoch: int, engine: str, node: str) -> Keepers:

@@ -37,7 +37,7 @@ def moved(known: Keepers, epoch: int) -> Keepers:
     return continued(known, Revision(epoch, 5), ("a",), ())
 
 
-FILE = Keepers(100, 0, "embedded", ("a",), (), 110, 100, 110)
+FILE = Keepers(100, 0, "embedded", ("a",), (), 110, 110, 110)
 LIVE = moved(FILE, 120)
 OLD_RELEASE = Keepers(120, 9, "etcd", ("a", "b", "c"))
 AGAIN = founded(200, "a")
@@ -104,10 +104,11 @@ async def check_a_non_voter_changes_no_voters(voter: StateNode, other: StateNode
         known._replace(number=9, nodes=(voter.id, other.id)),
         recovered(known.origin + 9, "embedded", other.id),
     ):
-        await session.request(ABOUT, about_body(other.service.about()._replace(keepers=claimed)))
+        report = about_body(other.service.about()._replace(keepers=claimed))
+        await session.request(ABOUT, report, within=60)
         assert voter.service.keepers.current == known
     with pytest.raises(VoterRequiredError):
-        raise_failure(unpack(await session.request(SEAT, pack({"seating": None}))))
+        raise_failure(unpack(await session.request(SEAT, pack({"seating": None}), within=60)))
     with pytest.raises(VoterRequiredError):
         await other.service.store.put("cluster/keepers", b"[]")
 

@@ -14,10 +14,11 @@ from urllib.parse import urlsplit
 
 import pytest
 import trio
+import trio.lowlevel
 from cryptography import x509
 
 from novacron.cluster.state.status import describe
-from novacron.cluster.state.voters import exec_child
+from novacron.cluster.state.voters import addresses, exec_child, upkeep
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from tests.cluster.cluster import TrustNode
 from tests.cluster.state.nodes import StateNode, state_nodes
@@ -51,26 +52,67 @@ async def until_refused(voter: StateNode, revoked: TrustNode, *, but: TrustNode)
 
 
 @pytest.mark.slow
-async def test_three_voters_refuse_revoked_peers_and_keep_their_quorum(tmp_path: Path) -> None:
-    async with state_nodes(tmp_path, 3) as nodes:
-        first = nodes[0]
-        # Two hosts that have joined, and never run. The first list reaches etcd with its start.
-        for name in ("n4", "n5"):
-            (tmp_path / name).mkdir()
-        early, late = (TrustNode(number, tmp_path / f"n{number}") for number in (4, 5))
-        for host in (early, late):
-            await host.join(first.trust)
-        await first.trust.revoke(early)
+async def test_three_voters_refuse_other_nodes_and_follow_new_addresses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One test: three voters take their time to come about."""
+    monkeypatch.setattr(addresses, "CHECK_EVERY_SECONDS", 0.5)
+    monkeypatch.setattr(upkeep, "TURN", 1.0)
+    async with state_nodes(tmp_path, 3) as nodes, trio.open_nursery() as nursery:
+        first, second, third = nodes
         await until(lambda: (k := first.service.keepers.current) and len(k.nodes) == 3)
+        # A valid certificate of a node that does not vote.
+        (tmp_path / "n4").mkdir()
+        other = TrustNode(4, tmp_path / "n4")
+        await other.join(first.trust)
+        await until_refused(first, other, but=second.trust)
+        await other.start(nursery, second.trust, third.trust)
+        for node in (second, third):
+            await until_refused(node, other, but=first.trust)
+        await other.stop()
+        # etcd 3.6 reads nothing but DER; older ones would not show the difference.
+        assert x509.load_der_x509_crl(first.service.voter.deny_list.path.read_bytes())
+
+        written = await first.service.store.put("a", b"1")
+        with monkeypatch.context() as patch:
+            patch.setattr(addresses.Addresses, "check", skip_check)
+            await move_all(nodes)
+        await until(lambda: any(node.service.voter.uses_proxy for node in nodes))
+        await until(lambda: not any(node.service.voter.proxy for node in nodes))
+        await until(lambda: not any(node.service.voter.uses_proxy for node in nodes))
         for node in nodes:
-            await until_refused(node, early, but=late)
-        await first.trust.revoke(late)
-        for node in nodes:
-            await until_refused(node, late, but=first.trust)
-            # etcd 3.6 reads nothing but DER; older ones would not show the difference.
-            given = (node.service.voter.directory / "crl.der").read_bytes()
-            assert len(x509.load_der_x509_crl(given)) == 2
-            await node.service.store.put(node.id, b"written")
+            # Of the same epoch: nothing was forced.
+            assert await node.service.store.get("a", within=60) == ("a", b"1", written)
+
+        await first.trust.revoke(third.trust)
+        await until_refused(second, third.trust, but=first.trust)
+        await second.service.store.put("b", b"written")
+        nursery.cancel_scope.cancel()
+
+
+async def skip_check(*_: object) -> None:
+    await trio.lowlevel.checkpoint()
+
+
+async def move_all(nodes: list[StateNode]) -> None:
+    """Leave each etcd with addresses of the past, for itself and for the others."""
+    leader = await until(lambda: next((n for n in nodes if n.service.growth.leads), None))
+    for node in sorted(nodes, key=lambda node: node is leader):
+        seating = node.service.voter.seating
+        assert seating is not None
+        # This host too, but no certificate is for it. etcd uses no proxy for 127.0.0.0/8.
+        await leader.service.voter.member.update(
+            seating.id, seating.url.replace("127.0.0.1", "0.0.0.0")
+        )
+    for node in nodes:
+        voter = node.service.voter
+        await voter.stop()
+        assert voter.seating is not None
+        await voter.note(
+            voter.seating._replace(url=voter.seating.url.replace("127.0.0.1", "127.0.0.9"))
+        )
+    for node in nodes:
+        node.restart_voter()
 
 
 async def test_the_status_says_why_etcd_cannot_start(tmp_path: Path) -> None:

@@ -124,6 +124,9 @@ class Member:
         """Raises VoterRefusedError: it has not caught up yet."""
         await self.ask("cluster/member/promote", {"ID": str(id)})
 
+    async def update(self, id: int, peer_url: str) -> None:
+        await self.ask("cluster/member/update", {"ID": str(id), "peerURLs": [peer_url]})
+
     async def remove(self, id: int) -> None:
         await self.ask("cluster/member/remove", {"ID": str(id)})
 

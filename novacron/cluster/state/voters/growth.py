@@ -70,6 +70,10 @@ class Seats(Protocol):
 
     def about(self) -> About: ...
 
+    async def admit(self, node_id: str) -> None:
+        """Let that node's certificate open the peer port."""
+        ...
+
     async def found(self) -> None:
         """Move the state into an etcd of this node."""
         ...
@@ -284,6 +288,7 @@ class Growth:
         elif step.kind == "start":
             cluster = ",".join(f"{row.name or step.node}={row.peer_url}" for row in rows)
             (row,) = (row for row in rows if not row.name)
+            await self._seats.admit(step.node)
             await self._tell(step.node, Seating(row.peer_url, cluster, False, row.id))
         else:
             row = next(row for row in rows if self._seat(row, said).node == step.node)

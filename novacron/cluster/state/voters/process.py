@@ -1,8 +1,8 @@
 """This node's etcd: a child that ends with the node, and is started again when it ends by itself.
 
 Its clients come over a Unix socket that only this node's user can open, so it needs no users of its own and
-no port but the one for the other members; there it shows the node's certificate, and takes nobody without
-one of the cluster.
+no port but the one for the other members; there it shows the node's certificate, and accepts only the
+other nodes that hold the state.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -25,8 +26,10 @@ from novacron.cluster.state.errors import StateError, VoterError
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.messages import Seating
+from novacron.cluster.state.voters.deny_list import DenyList
 from novacron.cluster.state.voters.exit_reason import describe_exit
-from novacron.durable import make_directory, write_atomically, write_durably
+from novacron.data_directory import DataDirectory
+from novacron.durable import make_directory, write_durably
 from novacron.record import Record
 from novacron.security import Security
 
@@ -42,9 +45,20 @@ LOG_BYTES: Final = 4 * 1024**2
 STABLE_AFTER_SECONDS: Final = 5.0
 """An etcd that has run this long has got over its last failure."""
 _EXEC_CHILD: Final = Path(__file__).with_name("exec_child.py")
-_CRL: Final = "crl.der"
+_STALE_LOG: Final = "Was the raft log corrupted, truncated, or lost?"
+"""etcd's last words when the leader counts on entries that it does not have."""
+STALE_AFTER_EXITS: Final = 3
+"""In a row. A leader that lasts so long has a quorum without this member."""
 _SOCKET: Final = "client:1"
 """etcd 3.4 takes no path: it makes a file of this name in the directory where it runs."""
+
+
+class Proxy(Record):
+    """Through which etcd connects to the other members."""
+
+    url: str
+    authority: bytes
+    """PEM; it issues the certificates that the proxy shows."""
 
 
 class Files(Record):
@@ -54,22 +68,32 @@ class Files(Record):
     private_key: str
     authorities: bytes
     """PEM."""
-    revocations: bool
-    """Whether anything was revoked. etcd reads the list anew for each connection."""
+    proxy: Proxy | None
 
 
 class Voter:
     """
     Args:
-      directory: Its own; made when it is needed.
+      update_deny_list: Called before each start, in a worker thread.
     """
 
-    def __init__(self, directory: Path, node_id: str, security: Security, log: Path) -> None:
-        self.directory = directory
+    def __init__(
+        self,
+        data: DataDirectory,
+        node_id: str,
+        security: Security,
+        update_deny_list: Callable[[], None],
+    ) -> None:
+        self.directory = directory = data.state / "etcd"
+        self.deny_list = DenyList(directory, data, security)
+        self.proxy: Proxy | None = None
+        """For the next start."""
+        self._update_deny_list = update_deny_list
+        self._woken = trio.Event()
         self.member = Member(Address(f"unix:{directory / _SOCKET}"))
         self._node_id = node_id
         self._security = security
-        self._log = log
+        self._log = data.log / "etcd.log"
         self._pid: int | None = None
         self._stopping = trio.Event()
         self._again = False
@@ -79,7 +103,6 @@ class Voter:
         self._ended.set()
         self._failure = ""
         self._started_at = 0.0
-        self._written_crl = b""
 
     @property
     def seating(self) -> Seating | None:
@@ -105,7 +128,15 @@ class Voter:
     def lost(self) -> bool:
         """Whether what it had stored is gone. A voter that began again with nothing would break its
         word to the others, who count on what it had confirmed."""
-        return self._begun.exists() and not (self.directory / "data" / "member" / "wal").is_dir()
+        return self._begun.exists() and not self.has_data
+
+    @property
+    def has_data(self) -> bool:
+        return (self.directory / "data" / "member" / "wal").is_dir()
+
+    @property
+    def uses_proxy(self) -> bool:
+        return self.running and self._files is not None and self._files.proxy is not None
 
     def note_begun(self) -> None:
         """It serves: from now on what it has stored must be there. Blocks for a moment."""
@@ -126,19 +157,16 @@ class Voter:
     async def run(self, *, alone: bool = False) -> None:
         """Keep it running until :meth:`stop`. *alone*: it forgets all other members, and takes what it has
         stored for confirmed."""
-        seating = self.seating
-        if seating is None or not self._ended.is_set():
+        if self.seating is None or not self._ended.is_set():
             return
         self._stopping, self._ended = trio.Event(), trio.Event()
-        pause = 0.5
+        pause, stale_exits = 0.5, 0
         try:
             while not self._stopping.is_set():
-                began = trio.current_time()
+                began, self._woken = trio.current_time(), trio.Event()
                 try:
                     # Takes a thread for as long as etcd lives, see _live.
-                    said = await trio.to_thread.run_sync(
-                        self._live, seating, alone, limiter=_THREADS
-                    )
+                    said = await trio.to_thread.run_sync(self._live, alone, limiter=_THREADS)
                 except (OSError, StateError) as exc:
                     said = str(exc)
                 await self.member.aclose()
@@ -152,9 +180,13 @@ class Voter:
                 self._failure = said
                 logger.warning("etcd of this node has ended (%s) and is started again", said)
                 if trio.current_time() - began > LONGEST_PAUSE:
-                    pause = 0.5
+                    pause, stale_exits = 0.5, 0
+                stale_exits = stale_exits + 1 if _STALE_LOG in said else 0
+                if stale_exits == STALE_AFTER_EXITS:
+                    logger.warning("etcd's data is from a backup: this node gets a new copy")
+                    await trio.to_thread.run_sync(self._discard_data)
                 with trio.move_on_after(pause):
-                    await self._stopping.wait()
+                    await self._woken.wait()
                 pause = min(2 * pause, LONGEST_PAUSE)
         finally:
             self._ended.set()
@@ -162,6 +194,7 @@ class Voter:
     async def stop(self) -> None:
         """Let it hand over what it leads, and end it. Harmless when repeated."""
         self._stopping.set()
+        self._woken.set()
         with trio.CancelScope(shield=True):
             with trio.move_on_after(STOPPED_WITHIN):
                 self._signal(signal.SIGTERM)
@@ -177,6 +210,7 @@ class Voter:
     def restart(self) -> None:
         """Have it start anew with what has changed on the disk."""
         self._again = self.running
+        self._woken.set()
         self._signal(signal.SIGTERM)
 
     async def wait_started(self) -> None:
@@ -208,23 +242,6 @@ class Voter:
             self._outdated_since = now
         return now - self._outdated_since
 
-    def update_crl(self) -> None:
-        """Keep etcd's copy of the revocation list current. Blocks.
-
-        The copy is DER: from 3.6 on etcd reads no PEM there, and refuses every peer instead.
-
-        Raises:
-          OSError: the copy cannot be written.
-        """
-        pem = self._security.certificates.revocations.current.pem
-        path = self.directory / _CRL
-        if pem and (pem != self._written_crl or not path.exists()):
-            from cryptography import x509
-            from cryptography.hazmat.primitives.serialization import Encoding
-
-            write_atomically(path, x509.load_pem_x509_crl(pem).public_bytes(Encoding.DER))
-            self._written_crl = pem
-
     def trim_log(self) -> None:
         """Keep its log from growing for ever. Blocks."""
         with contextlib.suppress(OSError):
@@ -254,9 +271,18 @@ class Voter:
     def _write(self, seating: Seating) -> None:
         write_durably(self._place, json.dumps(seating._asdict()).encode())
 
-    def _live(self, seating: Seating, alone: bool) -> str:
+    def _discard_data(self) -> None:
+        """The leader replaces a member that is :attr:`lost`."""
+        with contextlib.suppress(OSError):
+            self.note_begun()
+            shutil.rmtree(self.directory / "data")
+
+    def _live(self, alone: bool) -> str:
         """Run etcd until it ends; how it did. The kernel ends it with the thread that has
         started it, and so with the node, however that ends."""
+        seating = self.seating
+        if seating is None:
+            return "this node holds the shared state no more"
         if self.lost:
             raise VoterError(
                 "etcd of this node is not started",
@@ -267,8 +293,14 @@ class Voter:
         if program is None:
             raise missing()
         files = self._files = self._present_files()
-        (self.directory / "ca.pem").write_bytes(files.authorities)
-        self.update_crl()
+        # A proxy for the node's downloads is not for etcd, which would use it too.
+        environment = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy")}
+        authorities = files.authorities
+        if files.proxy is not None:
+            environment["HTTPS_PROXY"] = files.proxy.url
+            authorities += files.proxy.authority
+        (self.directory / "ca.pem").write_bytes(authorities)
+        self._update_deny_list()
         argv = [os.path.abspath(program), *self._arguments(seating, files)]
         if alone:
             argv.append("--force-new-cluster")
@@ -278,7 +310,12 @@ class Voter:
         with self._log.open("ab") as log:
             log_offset = log.tell()
             process = subprocess.Popen(
-                argv, cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                argv,
+                cwd=self.directory,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
             )
         self._started_at = time.monotonic()
         self._pid = process.pid
@@ -302,6 +339,7 @@ class Voter:
             "peer-key-file": files.private_key,
             "peer-trusted-ca-file": "ca.pem",
             "peer-client-cert-auth": "true",
+            "peer-crl-file": self.deny_list.path.name,
             "pre-vote": "true",
             "auto-compaction-mode": "periodic",
             "auto-compaction-retention": "1h",
@@ -309,8 +347,6 @@ class Voter:
             "logger": "zap",
             "log-level": "warn",
         }
-        if files.revocations:
-            found["peer-crl-file"] = _CRL
         return [f"--{name}={value}" for name, value in found.items()]
 
     def _present_files(self) -> Files:
@@ -320,7 +356,7 @@ class Voter:
             str(files.certificate.absolute()),
             str(files.private_key.absolute()),
             only_certificates(certificates.material.trusted[0]),
-            bool(certificates.revocations.current.pem),
+            self.proxy,
         )
 
     def _signal(self, number: int) -> None:

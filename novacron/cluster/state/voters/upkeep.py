@@ -30,7 +30,9 @@ async def look_after(voter: Voter, standing: Standing, turn: int) -> None:
         await make_room(voter.member, standing)
     await trio.to_thread.run_sync(voter.trim_log)
     if await trio.to_thread.run_sync(voter.outdated) > turn * TURN:
-        logger.info("etcd of this node is started anew: it trusts others than the node by now")
+        logger.info(
+            "restarting this node's etcd: the CA bundle changed, or it needs no relay any more"
+        )
         voter.restart()
 
 

@@ -1,0 +1,174 @@
+"""Follows address changes: etcd listens where its node is now, and the other members learn that."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import logging
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.address import is_address, join_address, split_address
+from novacron.cluster.state.etcd.member import Seat
+from novacron.cluster.state.messages import About, Keepers, Seating
+from novacron.cluster.state.voters.process import Proxy
+from novacron.errors import NovaCronError
+from novacron.security import Security
+
+if TYPE_CHECKING:
+    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.voters.relay import Relay
+
+logger = logging.getLogger("novacron.state")
+
+CHECK_EVERY_SECONDS: Final = 3.0
+ANSWER_SECONDS: Final = 10.0
+REPORT_VALID_SECONDS: Final = 10.0
+_SCHEME: Final = "https://"
+
+
+class Addresses:
+    def __init__(self, service: Service, security: Security) -> None:
+        self._service = service
+        self._security = security
+        self._voter = service.voter
+        self._relay: Relay | None = None
+        self._relaying = trio.CancelScope()
+        self._agreed: dict[int, str] = {}
+        """Where the members listened when etcd's list last said the same."""
+        self._had_leader = True
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            while True:
+                try:
+                    await self.check(nursery)
+                except (NovaCronError, OSError, trio.TooSlowError) as exc:
+                    logger.debug("the addresses of the voters are not checked: %r", exc)
+                await trio.sleep(CHECK_EVERY_SECONDS)
+
+    async def check(self, nursery: trio.Nursery) -> None:
+        service, voter = self._service, self._voter
+        keepers, seating = service.keepers.current, voter.seating
+        if seating is None:
+            voter.proxy = None
+        if self._relay is not None and voter.proxy is None and not voter.uses_proxy:
+            self._relay = None
+            self._relaying.cancel()
+        if keepers is None or seating is None or service.file is not None or not voter.has_data:
+            return
+        if await self._rebind(seating) or not voter.running:
+            return
+        has_leader = service.about().state == "serves"
+        # Not during an ordinary election or start.
+        stranded, self._had_leader = not (has_leader or self._had_leader), has_leader
+        if not (has_leader and service.growth.leads):
+            # Another leader may change etcd's list meanwhile.
+            self._agreed = {}
+        if not (stranded or service.growth.leads or self._relay is not None):
+            return
+        bound = await self._bound_urls(keepers)
+        if has_leader and self._relay is None and bound == self._agreed:
+            return
+        rows = await trio.to_thread.run_sync(self._read_members, seating.url)
+        moved = {
+            row.id: bound[row.id] for row in rows if bound.get(row.id, row.peer_url) != row.peer_url
+        }
+        if stranded and moved.keys() - {seating.id} and voter.proxy is None:
+            await self._start_relay(nursery)
+        if self._relay is not None:
+            # etcd asks for a new address as soon as it has learned it.
+            self._relay.routes = {_address(url): _address(url) for url in bound.values()} | {
+                _address(row.peer_url): _address(bound.get(row.id, row.peer_url)) for row in rows
+            }
+        if has_leader and not moved:
+            # etcd is restarted without it, one voter at a time.
+            self._agreed, voter.proxy = bound, None
+        elif has_leader and service.growth.leads:
+            await self._update_members(rows, moved)
+
+    async def _rebind(self, seating: Seating) -> bool:
+        """Whether etcd is being restarted on the node's new address, for which it has a certificate now."""
+        url = self._service.ability.url
+        if not url:
+            return False
+        host, (old_host, port) = (
+            split_address(_address(url))[0],
+            split_address(_address(seating.url)),
+        )
+        if host == old_host:
+            return False
+        logger.warning("this node's address has changed: etcd moves from %s to %s", old_host, host)
+        await self._voter.note(seating._replace(url=_SCHEME + join_address(host, port)))
+        self._voter.restart()
+        return True
+
+    async def _bound_urls(self, keepers: Keepers) -> dict[int, str]:
+        """Where each member that answers says that it listens."""
+        service = self._service
+        nodes = (*keepers.nodes, *keepers.copies)
+        if not service.growth.leads:
+            # The leader asks them anyway.
+            await service.keepers.survey(nodes)
+        oldest = trio.current_time() - REPORT_VALID_SECONDS
+        reports: list[About] = [
+            about
+            for node, (about, at) in service.keepers.heard.items()
+            if node in nodes and at > oldest
+        ]
+        return {
+            about.member: about.bound_url
+            for about in (*reports, service.about())
+            if about.bound_url.startswith(_SCHEME) and is_address(_address(about.bound_url))
+        }
+
+    def _read_members(self, url: str) -> list[Seat]:
+        """From the peer port: the client socket does not answer before there is a quorum. Blocks."""
+        from novacron.cluster.state.voters.relay import member_context
+
+        connection = http.client.HTTPSConnection(
+            *split_address(_address(url)),
+            timeout=ANSWER_SECONDS,
+            context=member_context(self._security),
+        )
+        try:
+            connection.request("GET", "/members")
+            rows = json.load(connection.getresponse())
+            return [Seat(row["id"], row.get("name", ""), row["peerURLs"][0], False) for row in rows]
+        except (http.client.HTTPException, ValueError, LookupError, TypeError) as exc:
+            raise OSError(f"etcd does not list its members: {exc!r}") from exc
+        finally:
+            connection.close()
+
+    async def _start_relay(self, nursery: trio.Nursery) -> None:
+        from novacron.cluster.state.voters.relay import Relay
+
+        self._relaying.cancel()
+        relay = Relay(self._security, self._service.node_id, self._voter.directory)
+        scope = self._relaying = trio.CancelScope()
+
+        async def serve(*, task_status: trio.TaskStatus[str]) -> None:
+            with scope:
+                await relay.run(task_status=task_status)
+
+        url = await nursery.start(serve)
+        logger.warning("other voters have new addresses: this node relays its etcd to them")
+        self._relay, self._voter.proxy = relay, Proxy(url, relay.authority)
+        self._voter.restart()
+
+    async def _update_members(self, rows: list[Seat], moved: dict[int, str]) -> None:
+        taken = {row.peer_url for row in rows}
+        free = {id: url for id, url in moved.items() if url not in taken}
+        if not free:
+            # Members have swapped addresses, and etcd lets no two have the same: one steps aside first.
+            id, url = next(iter(moved.items()))
+            free = {id: _SCHEME + join_address(split_address(_address(url))[0], 1)}
+        for id, url in free.items():
+            with trio.fail_after(ANSWER_SECONDS):
+                await self._voter.member.update(id, url)
+            logger.info("etcd member %x is now reached at %s", id, url)
+
+
+def _address(url: str) -> str:
+    return url.removeprefix(_SCHEME)

@@ -1,0 +1,108 @@
+"""The certificates that this node's etcd refuses: revoked ones, and those of nodes that do not hold the state.
+
+etcd accepts every certificate of the CA on its peer port, which gives full access to the state. It has no
+list of allowed nodes, but it reads a CRL for each connection and does not check who signed it. So voters
+can change without a restart or a new certificate, and older releases need not know.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import threading
+import time
+from collections.abc import Collection, Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from novacron import documents
+from novacron.data_directory import DataDirectory
+from novacron.durable import write_atomically
+from novacron.security import Security
+from novacron.security.errors import SecurityError
+from novacron.security.pki.ledger import Ledger
+
+REMEMBER_SECONDS: Final = 825 * 86400.0
+"""The longest validity of a certificate."""
+MOST_REMEMBERED: Final = 20_000
+
+
+class DenyList:
+    """
+    Args:
+      directory: etcd's own.
+    """
+
+    def __init__(self, directory: Path, data: DataDirectory, security: Security) -> None:
+        self.path = directory / "crl.der"
+        self._seen_path = directory / "serials.json"
+        self._security = security
+        self._ledger = Ledger(data)
+        self._ledger_stamp: documents.Stamp | None = None
+        self._issued: dict[str, str] = {}
+        self._seen: dict[str, tuple[str, float]] | None = None
+        self._written: set[str] | None = None
+        self._mutex = threading.Lock()
+
+    def update(self, allowed: Collection[str], known: Mapping[str, str]) -> None:
+        """Write the list if it has changed. Blocks. Raises OSError.
+
+        Args:
+          allowed: Ids of the nodes that hold the state.
+          known: The node of each serial that the cluster's records or a session show now.
+        """
+        with self._mutex:
+            owners = self._remember(known) | self._read_ledger()
+            denied = {serial for serial, node in owners.items() if node not in allowed}
+            denied |= self._security.certificates.revocations.current.entries.keys()
+            if denied != self._written or not self.path.exists():
+                write_atomically(self.path, _crl(denied))
+                self._written = denied
+
+    def _remember(self, known: Mapping[str, str]) -> dict[str, str]:
+        """A certificate stays valid after its node has renewed it or has been removed."""
+        if self._seen is None:
+            self._seen = {}
+            with contextlib.suppress(OSError, ValueError, TypeError):
+                rows = json.loads(self._seen_path.read_bytes())
+                self._seen = {f"{int(s, 16):x}": (str(node), float(at)) for s, node, at in rows}
+        if known.keys() - self._seen.keys():
+            now = time.time()
+            seen = {serial: (node, now) for serial, node in known.items()} | self._seen
+            rows = sorted(
+                ((s, node, at) for s, (node, at) in seen.items() if at > now - REMEMBER_SECONDS),
+                key=lambda row: row[2],
+            )[-MOST_REMEMBERED:]
+            self._seen = {serial: (node, at) for serial, node, at in rows}
+            write_atomically(self._seen_path, json.dumps(rows).encode())
+        return {serial: node for serial, (node, _) in self._seen.items()}
+
+    def _read_ledger(self) -> dict[str, str]:
+        stamp = documents.stamp(self._ledger.path)
+        if stamp != self._ledger_stamp:
+            self._ledger_stamp = stamp
+            # Whoever issues certificates reports a damaged ledger.
+            with contextlib.suppress(SecurityError):
+                self._issued = {entry.serial: entry.node_id for entry in self._ledger.read()}
+        return self._issued
+
+
+def _crl(serials: Iterable[str]) -> bytes:
+    """In DER: from 3.6 on etcd reads no PEM there, and refuses every peer instead."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    now = datetime.now(UTC)
+    numbers = sorted(int(serial, 16) for serial in serials)
+    entries = [
+        x509.RevokedCertificateBuilder().serial_number(number).revocation_date(now).build()
+        for number in numbers
+        if 0 < number.bit_length() < 160 and number > 0
+    ]
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "NovaCron etcd deny list")])
+    builder = x509.CertificateRevocationListBuilder(name, now, now + timedelta(3650), [], entries)
+    key = ec.generate_private_key(ec.SECP256R1())
+    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.DER)

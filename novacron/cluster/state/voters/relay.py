@@ -1,0 +1,163 @@
+"""Lets this node's etcd reach members at their new addresses, while it still knows only the old ones.
+
+etcd changes a member's address through Raft, so it needs a quorum to learn where the quorum is.
+``--force-new-cluster`` would break that circle, but it discards the entries that a member does not yet know
+to be committed, and the last acknowledged writes may be among them. Instead, etcd gets this relay as its
+HTTPS proxy, and Raft stays in charge.
+
+etcd expects a certificate for the old address. The relay makes one from a throw-away CA that only this
+node's etcd trusts, and shows the node's own certificate to the member.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import logging
+import ssl
+import tempfile
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+import trio
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from novacron.address import split_address
+from novacron.errors import NovaCronError
+from novacron.security import Security
+from novacron.security.pki import inspection
+
+logger = logging.getLogger("novacron.state")
+
+MOST_CONNECTIONS: Final = 128
+MOST_REQUEST_BYTES: Final = 4096
+CONNECT_SECONDS: Final = 10.0
+_BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+
+
+class Relay:
+    """
+    Args:
+      directory: Only this node's user can read it.
+    """
+
+    def __init__(self, security: Security, node_id: str, directory: Path) -> None:
+        self.routes: dict[str, str] = {}
+        """From the ``host:port`` that etcd asks for to the one where that member listens."""
+        self._security = security
+        self._node_id = node_id
+        self._directory = directory
+        self._key = inspection.new_key()
+        self.authority = self._certify(self._key, None)
+        """PEM, for etcd to trust."""
+        self._contexts: dict[str, ssl.SSLContext] = {}
+        self._connections = 0
+
+    async def run(self, *, task_status: trio.TaskStatus[str]) -> None:
+        """Serve until cancelled. Starts with the proxy's URL."""
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        task_status.started(f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}")
+        await trio.serve_listeners(self._serve, listeners)
+
+    async def _serve(self, stream: trio.SocketStream) -> None:
+        self._connections += 1
+        try:
+            if self._connections <= MOST_CONNECTIONS:
+                await self._relay(stream)
+        except (*_BROKEN, trio.TooSlowError, NovaCronError, ValueError) as exc:
+            logger.debug("etcd's connection is not relayed: %r", exc)
+        finally:
+            self._connections -= 1
+
+    async def _relay(self, stream: trio.SocketStream) -> None:
+        with trio.fail_after(CONNECT_SECONDS):
+            asked = await _read_target(stream)
+            if asked not in self.routes:
+                return
+            host, port = split_address(self.routes[asked])
+            await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+            context = await trio.to_thread.run_sync(self._context, split_address(asked)[0])
+            local = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
+            await local.do_handshake()
+            # Any user of this host can connect, and must not borrow the node's certificate.
+            shown = inspection.load_der(local.getpeercert(True) or b"")
+            if inspection.node_name(shown) != self._node_id:
+                return
+            context = await trio.to_thread.run_sync(member_context, self._security)
+            connection = await trio.open_tcp_stream(host, port)
+        async with connection, trio.open_nursery() as nursery:
+            member = trio.SSLStream(
+                connection, context, server_hostname=host, https_compatible=True
+            )
+            nursery.start_soon(_copy, local, member, nursery.cancel_scope)
+            nursery.start_soon(_copy, member, local, nursery.cancel_scope)
+
+    def _context(self, host: str) -> ssl.SSLContext:
+        """To stand in for the member at *host*. Blocks."""
+        if host not in self._contexts:
+            key = inspection.new_key()
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_verify_locations(self._security.certificates.material.authority)
+            with tempfile.NamedTemporaryFile(dir=self._directory) as file:
+                file.write(inspection.private_bytes(key) + self._certify(key, host))
+                file.flush()
+                context.load_cert_chain(file.name)
+            self._contexts[host] = context
+        return self._contexts[host]
+
+    def _certify(self, key: ec.EllipticCurvePrivateKey, host: str | None) -> bytes:
+        """A certificate for the address *host*; None: that of the throw-away CA."""
+        now = datetime.now(UTC)
+        builder = (
+            x509.CertificateBuilder()
+            .issuer_name(_name("NovaCron etcd relay"))
+            .subject_name(_name(host or "NovaCron etcd relay"))
+            .public_key(key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(now - timedelta(days=1))
+            .not_valid_after(now + timedelta(days=365))
+            .add_extension(x509.BasicConstraints(ca=host is None, path_length=None), critical=True)
+            .add_extension(x509.ExtendedKeyUsage([x509.OID_SERVER_AUTH]), critical=False)
+        )
+        if host is not None:
+            names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(host))])
+            builder = builder.add_extension(names, critical=False)
+        return inspection.as_pem(builder.sign(self._key, hashes.SHA256()))
+
+
+def member_context(security: Security) -> ssl.SSLContext:
+    """For the peer port of an etcd. Unlike nodes, etcd 3.4 speaks no TLS 1.3. Blocks."""
+    material = security.certificates.material
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(material.authority)
+    context.load_cert_chain(material.certificate, material.private_key, lambda: "")
+    return context
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
+
+
+async def _read_target(stream: trio.SocketStream) -> str:
+    """The ``host:port`` of a CONNECT request. Raises ValueError."""
+    request = b""
+    while not request.endswith(b"\r\n\r\n"):
+        part = await stream.receive_some(MOST_REQUEST_BYTES)
+        request += part
+        if not part or len(request) > MOST_REQUEST_BYTES:
+            raise ValueError("the request is incomplete or too long")
+    method, target, _ = request.decode("ascii").split(" ", 2)
+    if method != "CONNECT":
+        raise ValueError("the request is no CONNECT")
+    return target
+
+
+async def _copy(source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope) -> None:
+    with contextlib.suppress(*_BROKEN):
+        async for data in source:
+            await target.send_all(data)
+    both.cancel()
