@@ -17,6 +17,12 @@ class StateStandIn:
     async def confirm_removal(self, node_id: str) -> None:
         self.confirmed_removal = node_id
 
+    service: Any = None
+    """A real one, for the tests that need it."""
+
+    async def backups(self) -> Any:
+        return self.service.backups
+
     async def recover(self, *, others_stay_off: bool, start_over: bool) -> Mapping[str, Any]:
         if not others_stay_off:
             raise VoterRefusedError("this node does not go on alone yet")

@@ -251,6 +251,32 @@ class RecoverCluster(Request):
     )
 
 
+class BackUpCluster(Request):
+    """A part of a backup of the cluster's records."""
+
+    id: str = Field(
+        "", pattern="^[0-9a-f]{0,16}$", description="From the first answer; empty begins."
+    )
+    offset: int = Field(0, ge=0, le=2**31, description="Bytes of the file before this part.")
+
+
+class UploadClusterBackup(BackUpCluster):
+    """A part of a backup file that is to be restored."""
+
+    data: str = Field("", description="Base64.")
+
+
+class RestoreCluster(Request):
+    """A backup of the cluster's records to restore."""
+
+    id: str = Field(pattern="^[0-9a-f]{1,16}$", description="Of the complete upload.")
+    dry_run: bool = Field(False, description="Only say what would be restored.")
+    with_tokens: bool = Field(
+        False,
+        description="After a start-over: also restore API tokens, which may have been revoked since.",
+    )
+
+
 class JoinRequest(Request):
     """A node that wants to join."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
@@ -30,6 +31,46 @@ class SharedState(Group):
         while another voter runs, and without the word that the others stay off."""
         return await self._state.recover(
             others_stay_off=request.others_stay_off, start_over=request.start_over
+        )
+
+    @operation("cluster.backup", "POST /cluster/backup", answer="ClusterBackupPart")
+    async def backup(self, caller: Caller, request: requests.BackUpCluster) -> JsonObject:
+        """Back up the cluster's records. Ask again with the id and the next offset until all bytes of the
+        file have come."""
+        about, data = await (await self._state.backups()).download(request.id, request.offset)
+        return {**about, "data": base64.b64encode(data).decode()}
+
+    @operation(
+        "cluster.upload_backup",
+        "POST /cluster/restore/parts",
+        action="cluster.restore",
+        answer="ClusterBackupUpload",
+    )
+    async def upload(self, caller: Caller, request: requests.UploadClusterBackup) -> JsonObject:
+        """Send the next part of a backup file, of 64 MiB at most, for a restore."""
+        from novacron.cluster.state.backup import PART_BYTES
+        from novacron.cluster.state.backup_file import refused
+
+        try:
+            data = base64.b64decode(request.data, validate=True)
+        except ValueError:
+            raise refused(
+                "a part of the file is invalid base64", "encode it without line breaks"
+            ) from None
+        id = (await self._state.backups()).upload(request.id, request.offset, data)
+        caller.target = f"upload:{id}"
+        limit = self._services.configuration.loaded.settings.api.max_request_bytes
+        # Leaves room for base64 and the other fields.
+        return {"id": id, "part_bytes": min(PART_BYTES, limit // 2)}
+
+    @operation("cluster.restore", "POST /cluster/restore", answer="ClusterRestore")
+    async def restore(self, caller: Caller, request: requests.RestoreCluster) -> JsonObject:
+        """Put back the records of an uploaded backup that the shared state lacks. Existing records stay,
+        no VM is started, and nothing that is revoked becomes valid again."""
+        caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
+        backups = await self._state.backups()
+        return await backups.restore(
+            request.id, dry_run=request.dry_run, with_tokens=request.with_tokens
         )
 
     @property

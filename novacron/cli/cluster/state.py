@@ -10,7 +10,7 @@ from typing import Any
 
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.client import client_for
-from novacron.cli.cluster import setup
+from novacron.cli.cluster import backup, setup
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import seconds
 from novacron.cli.output.tables import as_json, cell, table
@@ -65,6 +65,7 @@ def register(subparsers: Subparsers) -> None:
         action="store_true",
         help="no node has the state any more: begin a new one with this node's copy of the records",
     )
+    backup.add_actions(actions)
     add_shared_options(actions)
     setup.register(actions)
 

@@ -36,9 +36,16 @@ class StateClient(StateStore):
     Args:
       name: Of this node: its changes are known by it, so no two clients may have the same.
       engines: The ways there are now, best first.
+      new_epoch: Called when the state is seen in a later epoch. A watch of etcd does not notice a restore.
     """
 
-    def __init__(self, name: str, engines: Callable[[], Sequence[Engine]]) -> None:
+    def __init__(
+        self,
+        name: str,
+        engines: Callable[[], Sequence[Engine]],
+        new_epoch: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._new_epoch = new_epoch
         self._ways = Ways(engines)
         self._commits = Commits(name, self._ways)
         self._latest = NEVER
@@ -91,9 +98,14 @@ class StateClient(StateStore):
         """A member of etcd 3.4 that was paused may take itself for up to date: what this node has seen
         already is held against its answer."""
         if revision >= self._latest:
-            self._latest = revision
+            self._saw(revision)
         elif not eventual:
             raise StateAwayError(f"{engine.name} is behind what this node has seen")
+
+    def _saw(self, revision: Revision) -> None:
+        before, self._latest = self._latest, max(self._latest, revision)
+        if before != NEVER and revision.epoch > before.epoch:
+            self._new_epoch()
 
     # --- Changing ----------------------------------------------------------------------------------
 
@@ -109,7 +121,7 @@ class StateClient(StateStore):
         commit = Commit(tuple(expected), tuple(changes))
         revision = await self._commits.make(commit, trio.current_time() + within, what)
         if revision is not None:
-            self._latest = max(self._latest, revision)
+            self._saw(revision)
         return revision
 
     # --- Watching ----------------------------------------------------------------------------------

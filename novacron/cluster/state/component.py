@@ -30,6 +30,7 @@ from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.backup import Backups
     from novacron.cluster.state.service import Service
     from novacron.cluster.state.store import StateStore
 
@@ -123,6 +124,9 @@ class State(Announcer, ObservableComponent):
         await self._opened.wait()
         assert self._service is not None
         return self._service
+
+    async def backups(self) -> Backups:
+        return (await self.service()).backups
 
     async def describe(self) -> JsonObject:
         """Who keeps the state, and what a lost node would mean now."""

@@ -148,6 +148,11 @@ COMMIT;
         await self._change(lambda raw: raw.execute("UPDATE head SET moved = 1").close())
         self._wake()
 
+    async def begin_epoch(self) -> None:
+        """Keep all entries, and let watches list them again."""
+        await self._use(self._restored, changing=True)
+        self._wake()
+
     async def begin_anew(self, epoch: int, entries: Sequence[tuple[str, bytes]]) -> None:
         """Forget what is here, and have *entries* instead."""
 

@@ -74,3 +74,9 @@ class VoterRefusedError(StateError, ConflictError):
     """A change of who votes that would put the state at risk."""
 
     code: ClassVar[str] = "state.refused"
+
+
+class BackupInvalidError(StateError, InvalidError):
+    """A backup of the cluster's records is damaged, too large, or of another cluster."""
+
+    code: ClassVar[str] = "state.backup_invalid"

@@ -6,6 +6,7 @@ A node that has belonged to a state keeps the voter list in ``pki/``, and never 
 from __future__ import annotations
 
 import logging
+import secrets
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -93,7 +94,7 @@ async def start_over(service: Service, *, others_stay_off: bool) -> None:
     if answers:
         # The state was founded by a node that knew nothing of the lost one.
         done = [Delete(entry.key) for entry in waiting[: MOST_CHANGES - 1]]
-        await service.store.commit((), [Put(STARTED_OVER, b""), *done])
+        await service.store.commit((), [Put(STARTED_OVER, _unique()), *done])
     elif service.outside:
         await _begin_external(service)
     else:
@@ -131,7 +132,7 @@ def _check_no_copy(service: Service, reports: dict[str, About]) -> None:
 async def _begin_in_file(service: Service, reports: dict[str, About]) -> None:
     lists = (service.keepers.current, *(about.keepers for about in reports.values()))
     epoch = next_epoch(max((max(one.epoch, one.origin) for one in lists if one), default=0))
-    entries = [*service.collections.records().items(), (STARTED_OVER, b"")]
+    entries = [*service.collections.records().items(), (STARTED_OVER, _unique())]
     embedded = service.embedded
     if embedded is None:
         embedded = EmbeddedState(service.state_file, service.directory)
@@ -142,7 +143,7 @@ async def _begin_in_file(service: Service, reports: dict[str, About]) -> None:
 
 
 async def _begin_external(service: Service) -> None:
-    entries = [*service.collections.records().items(), (STARTED_OVER, b"")]
+    entries = [*service.collections.records().items(), (STARTED_OVER, _unique())]
     failure = None
     for engine in service.outside:
         try:
@@ -160,6 +161,11 @@ async def _begin_external(service: Service) -> None:
     raise _refused(
         f"the external etcd does not answer ({failure or 'timeout'})", "start it, then try again"
     )
+
+
+def _unique() -> bytes:
+    """By which a restore sees that the state is no longer the one that was backed up."""
+    return secrets.token_hex(8).encode()
 
 
 def _refused(why: str, remedy: str) -> VoterRefusedError:

@@ -217,7 +217,8 @@ class KeeperList:
             await trio.sleep(CONFIRM_EVERY_SECONDS)
 
     def _others(self) -> set[str]:
-        return {row["node_id"] for row in self._network.nodes()[1:]}
+        connected = {session.node_id for session in self._network.sessions()}
+        return connected.union(row["node_id"] for row in self._network.nodes()[1:])
 
     # --- Changes -----------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ import trio
 
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.members import MemberSync
+from novacron.cluster.state.backup import Backups
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Engine
@@ -101,7 +102,9 @@ class Service:
         """Ways to an etcd that the nodes do not run."""
         self._remote: dict[str, RemoteEngine] = {}
         self._local = EtcdEngine(self.voter.member)
-        decided = self._decided = StateClient(node_id, self.engines)
+        decided = self._decided = StateClient(
+            node_id, self.engines, lambda: self.collections.reload()
+        )
         self.in_cluster = trio.Event()
         """Set once :attr:`store` is the cluster's state, and not a file that only this node knows."""
         self._gossip = GossipStore(node_id, network)
@@ -115,6 +118,7 @@ class Service:
         self.members = MemberSync(network, self.collections)
         self._clusters = security.certificates.cluster_hashes()
         self.keepers = KeeperList(directory, self._clusters, network, self.about, self._replacing)
+        self.backups = Backups(self, self._clusters)
         self.serving = StateServer(self._own_engine, self.is_voter, self._has_copy)
         self.growth = Growth(
             node_id,

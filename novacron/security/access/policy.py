@@ -53,6 +53,9 @@ RULES: dict[str, Rule] = {
     "environment.refresh": Rule(Role.OPERATOR, changes=True),
     "peers.read": Rule(Role.VIEWER),
     "cluster.read": Rule(Role.VIEWER),
+    # A change as far as the audit log goes: it gives out the specs of all VMs.
+    "cluster.backup": Rule(Role.ADMIN, changes=True),
+    "cluster.restore": Rule(Role.ADMIN, changes=True),
     "cluster.recover": Rule(Role.ADMIN, changes=True),
     "dwcp.read": Rule(Role.VIEWER),
     "mode.read": Rule(Role.VIEWER),

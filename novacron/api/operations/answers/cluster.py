@@ -165,3 +165,29 @@ class RemovedNode(Answer):
     name: str
     vms: list[str] = Field(description="Names of its VMs that no other node has taken over so far.")
     fates: list[VmFate] = Field([], description="Those of them that the cluster has a record of.")
+
+
+class ClusterBackupPart(Answer):
+    """A part of a backup file."""
+
+    id: str
+    size_bytes: int = Field(description="Of the whole file.")
+    records: int
+    data: str = Field(description="Base64.")
+
+
+class ClusterBackupUpload(Answer):
+    """A backup file that is being sent."""
+
+    id: str
+    part_bytes: int = Field(description="The most that one request should carry, before base64.")
+
+
+class ClusterRestore(Answer):
+    """What a restore has put back, or would."""
+
+    created: str = Field(description="When the backup was made.")
+    records: int = Field(description="In the backup.")
+    restored: dict[str, int] = Field(description="Numbers of records by collection.")
+    tokens_left_out: int = Field(description="API tokens that with_tokens would restore.")
+    dry_run: bool

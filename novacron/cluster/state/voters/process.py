@@ -298,6 +298,8 @@ class Voter:
         authorities = files.authorities
         if files.proxy is not None:
             environment["HTTPS_PROXY"] = files.proxy.url
+            # etcd's gateway would ask the proxy for etcd's own socket, under one of these names.
+            environment["NO_PROXY"] = "[unix://client]:1,[unix:client]:1,client"
             authorities += files.proxy.authority
         (self.directory / "ca.pem").write_bytes(authorities)
         self._update_deny_list()

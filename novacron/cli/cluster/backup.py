@@ -1,0 +1,126 @@
+"""``novacron cluster backup`` and ``restore``."""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from novacron import rights
+from novacron.cli.actions import add_node_action
+from novacron.cli.client import NodeClient, client_for
+from novacron.cli.output.tables import as_json, cell
+from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.durable import write_durably
+
+MOST_FILE_BYTES: Final = 64 * 1024**2
+
+
+def add_actions(actions: Subparsers) -> None:
+    parser = add_node_action(
+        actions,
+        "backup",
+        backup,
+        "save the cluster's records to a file",
+        "Save the records of the shared state to FILE, which only you can read: members, VMs, images,\n"
+        "pools, certificates and the hashes of tokens. It holds no disks and no keys.",
+        [("novacron cluster backup /mnt/backup/cluster-$(date +%F).backup", "at any node")],
+    )
+    parser.add_argument("file", metavar="FILE", type=Path, help="where to write the backup")
+    parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
+    parser = add_node_action(
+        actions,
+        "restore",
+        restore,
+        "put back missing records from a backup",
+        "Put back the records in FILE that the shared state lacks, as after `cluster recover\n"
+        "--start-over`. Existing records stay, no VM is started, and nothing that is revoked becomes\n"
+        "valid again. The command says what it will restore, and asks. FILE may have 64 MiB.",
+        [("novacron cluster restore /mnt/backup/cluster-2026-05-01.backup", "on a voter")],
+    )
+    parser.add_argument("file", metavar="FILE", type=Path, help="made by `cluster backup`")
+    parser.add_argument("--yes", action="store_true", help="do not ask")
+    parser.add_argument(
+        "--with-tokens",
+        action="store_true",
+        help="after --start-over: also API tokens; revoke again those revoked since the backup",
+    )
+
+
+def backup(args: argparse.Namespace) -> int:
+    path: Path = args.file
+    with rights.writing(path):
+        if os.path.lexists(path) and not (args.force and path.is_file()):
+            remedy = "name another file" + ("" if args.force else ", or add --force")
+            raise ArgumentError(f"cannot write {path}", why="it exists already", remedy=remedy)
+    client, data, request = client_for(args), bytearray(), {}
+    while True:
+        part = client.post("cluster/backup", request)
+        data += base64.b64decode(part["data"])
+        if len(data) >= part["size_bytes"] or not part["data"]:
+            break
+        request = {"id": part["id"], "offset": len(data)}
+    try:
+        with rights.writing(path):
+            write_durably(path, bytes(data))
+    except OSError as exc:
+        raise ArgumentError(f"cannot write {path}", why=exc.strerror or str(exc)) from exc
+    summary = {"file": str(path), "size_bytes": len(data), "records": part["records"]}
+    print(as_json(summary) if args.json else f"Saved {part['records']} records to {path}.")
+    return 0
+
+
+def restore(args: argparse.Namespace) -> int:
+    try:
+        with rights.reading(args.file), args.file.open("rb") as file:
+            data = file.read(MOST_FILE_BYTES + 1)
+    except OSError as exc:
+        raise ArgumentError(f"cannot read {args.file}", why=exc.strerror or str(exc)) from exc
+    if len(data) > MOST_FILE_BYTES:
+        raise ArgumentError(f"{args.file} is no cluster backup", why="it exceeds 64 MiB")
+    client = client_for(args)
+    request = {"id": _upload(client, data), "with_tokens": args.with_tokens}
+    if not args.yes:
+        _confirm(args, client.post("cluster/restore", request | {"dry_run": True}))
+    answer = client.post("cluster/restore", request)
+    print(as_json(answer) if args.json else _summary(answer, "Restored"))
+    return 0
+
+
+def _upload(client: NodeClient, data: bytes) -> str:
+    upload = client.post("cluster/restore/parts", {})
+    step = upload["part_bytes"]
+    for offset in range(0, len(data), step):
+        part = base64.b64encode(data[offset : offset + step]).decode()
+        client.post("cluster/restore/parts", {"id": upload["id"], "offset": offset, "data": part})
+    return str(upload["id"])
+
+
+def _confirm(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
+    print(_summary(plan, "Would restore"), file=sys.stderr)
+    if not sys.stdin.isatty() or args.json:
+        raise ArgumentError(
+            "nothing was restored", why="there is nobody to ask", remedy="add --yes"
+        )
+    print("Restore? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise ArgumentError("nothing was restored", why="you did not say yes")
+
+
+def _summary(answer: Mapping[str, Any], verb: str) -> str:
+    restored = answer["restored"]
+    text = (
+        f"{verb} {sum(restored.values())} of the {answer['records']} records in the backup of "
+        f"{cell(answer['created'])}."
+    )
+    text += "".join(f"\n  {cell(name)}: {count}" for name, count in sorted(restored.items()))
+    if answer["tokens_left_out"]:
+        text += (
+            f"\nAPI tokens left out, because they may have been revoked since: "
+            f"{answer['tokens_left_out']}. --with-tokens restores them."
+        )
+    return text

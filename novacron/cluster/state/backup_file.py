@@ -1,0 +1,75 @@
+"""The file of ``novacron cluster backup``: a line with the version, gzipped JSON, and the SHA-256 of both."""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import hashlib
+import json
+import zlib
+from collections.abc import Mapping
+from typing import Final
+
+from novacron.cluster.state.errors import BackupInvalidError
+from novacron.record import Record
+
+MAGIC: Final = b"NOVACRON CLUSTER BACKUP "
+VERSION: Final = 1
+MOST_FILE_BYTES: Final = 64 * 1024**2
+MOST_CONTENT_BYTES: Final = 256 * 1024**2
+_DIGEST_BYTES: Final = 32
+
+
+class Backup(Record):
+    cluster: str
+    """The hash of its first CA's key."""
+    created: float
+    """Seconds since the epoch."""
+    started_over: str
+    """Tells the state that was backed up from one that has replaced it since."""
+    records: Mapping[str, bytes]
+    """By their keys in the shared state."""
+
+
+def encode(backup: Backup) -> bytes:
+    """Blocks. Raises BackupInvalidError: :func:`decode` would refuse its size."""
+    records = {key: base64.b64encode(value).decode() for key, value in backup.records.items()}
+    content = json.dumps(backup._asdict() | {"records": records}).encode()
+    body = MAGIC + f"{VERSION}\n".encode() + gzip.compress(content, 6, mtime=0)
+    if len(content) > MOST_CONTENT_BYTES or len(body) + _DIGEST_BYTES > MOST_FILE_BYTES:
+        raise BackupInvalidError(
+            "cannot back up the cluster",
+            why="its records exceed 256 MiB, or 64 MiB compressed",
+            remedy="copy state/ of a stopped voter instead",
+        )
+    return body + hashlib.sha256(body).digest()
+
+
+def decode(data: bytes) -> Backup:
+    """Blocks. Raises BackupInvalidError."""
+    if not data.startswith(MAGIC):
+        raise refused("the file was not made by `novacron cluster backup`")
+    body, digest = data[:-_DIGEST_BYTES], data[-_DIGEST_BYTES:]
+    version, _, compressed = body.removeprefix(MAGIC).partition(b"\n")
+    if version.isdigit() and len(version) < 4 and int(version) > VERSION:
+        raise refused(f"the file has the newer format {int(version)}", "upgrade this node")
+    if hashlib.sha256(body).digest() != digest:
+        raise refused(
+            "the checksum is wrong: the file is damaged, cut short, or was copied as text"
+        )
+    try:
+        inflater = zlib.decompressobj(wbits=31)
+        content = inflater.decompress(compressed, MOST_CONTENT_BYTES + 1)
+        if not inflater.eof:
+            raise refused("the content is incomplete, or exceeds 256 MiB")
+        found = json.loads(content)
+        records = {key: base64.b64decode(value) for key, value in found["records"].items()}
+        return Backup(
+            str(found["cluster"]), float(found["created"]), str(found["started_over"]), records
+        )
+    except (zlib.error, ValueError, KeyError, TypeError, AttributeError, RecursionError) as exc:
+        raise refused(f"the content is unreadable ({type(exc).__name__})") from exc
+
+
+def refused(why: str, remedy: str = "use another backup") -> BackupInvalidError:
+    return BackupInvalidError("cannot restore the cluster's records", why=why, remedy=remedy)

@@ -1,0 +1,118 @@
+"""A backup of the cluster's records: what a restore puts back, and what it never does."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from novacron.cluster.state import backup, backup_file
+from novacron.cluster.state.backup_file import Backup
+from novacron.cluster.state.errors import BackupInvalidError, VoterRequiredError
+from novacron.cluster.state.service import Service
+from novacron.cluster.state.store import STARTED_OVER
+from tests.cluster.state.nodes import state_nodes
+from tests.network.conftest import until
+
+SAVED = {
+    "c/vms/gone": b'{"node": "a", "lost": "node-removed"}',
+    "c/vms/moved": b'{"node": "a"}',
+    "c/images/large": os.urandom(3000),
+    "c/trust/revocations/1f": b"{}",
+    "c/trust/join-tokens/used": b"{}",
+    "c/trust/api-tokens/purged": b'{"revoked": null}',
+    "c/trust/api-tokens/revoked": b'{"revoked": null}',
+    "c/trust/api-tokens/missed": b'{"revoked": 1}',
+    "vm/owner/gone": b"a",
+    "beat/a": b"1",
+}
+SINCE = {
+    "c/vms/moved": b'{"node": "b"}',
+    "c/trust/api-tokens/revoked": b'{"revoked": 2}',
+    "c/trust/api-tokens/missed": b'{"revoked": null}',
+}
+
+
+async def download(service: Service) -> bytes:
+    about, data = await service.backups.download("", 0)
+    while len(data) < about["size_bytes"]:
+        data += (await service.backups.download(about["id"], len(data)))[1]
+    return data
+
+
+async def restore(
+    service: Service, data: bytes, *, dry_run: bool = False, with_tokens: bool = False
+):
+    id = service.backups.upload("", 0, data[:100])
+    service.backups.upload(id, 100, data[100:])
+    return await service.backups.restore(id, dry_run=dry_run, with_tokens=with_tokens)
+
+
+async def content(service: Service) -> dict[str, bytes]:
+    entries = (await service.store.list("")).entries
+    return {entry.key: entry.value for entry in entries if entry.key in SAVED}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("voters", [1, 3], ids=["file", "etcd"])
+async def test_a_restore_adds_missing_records_in_a_new_epoch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voters: int
+) -> None:
+    monkeypatch.setattr(backup, "PART_BYTES", 1000)
+    async with state_nodes(tmp_path, 2, voters=voters) as nodes:
+        voter, other = (node.service for node in nodes)
+        await until(lambda: (k := other.keepers.current) and (voters == 1 or k.copies))
+        for key, value in SAVED.items():
+            await voter.store.put(key, value)
+        data = await download(other)
+        for key in SAVED:
+            before = await (
+                voter.store.put(key, SINCE[key]) if key in SINCE else voter.store.delete(key)
+            )
+        with pytest.raises(VoterRequiredError):
+            await restore(other, data)
+        plan = await restore(voter, data, dry_run=True)
+        assert plan["restored"] == {"vms": 1, "images": 1, "revocations": 1, "api-tokens": 1}
+        assert await content(voter) == SINCE
+
+        reloads: list[None] = []
+        other.collections.subscribe_reload(lambda: reloads.append(None))
+        await restore(voter, data, with_tokens=True)
+        kept = ("c/images/large", "c/trust/revocations/1f", "c/trust/api-tokens/missed")
+        gone = {"c/vms/gone": json.dumps({"node": "a", "lost": ""}).encode()}
+        assert await content(other) == SINCE | gone | {key: SAVED[key] for key in kept}
+        assert (await other.store.put("c/images/later", b"")).epoch > before.epoch
+        await until(lambda: reloads and "c/images/later" in voter.collections.records())
+        if voters > 1:
+            await until(lambda: (k := other.keepers.current) and k.epoch > before.epoch)
+            assert other.voter.running
+            assert not list(other.directory.root.glob("quarantine/*"))
+
+        await voter.store.put(STARTED_OVER, b"since")
+        assert (await restore(voter, data, dry_run=True))["tokens_left_out"] == 1
+        assert (await restore(voter, data, with_tokens=True))["restored"] == {"api-tokens": 1}
+        with pytest.raises(BackupInvalidError, match="another cluster"):
+            await restore(voter, backup_file.encode(Backup("other", 1.0, "", {})))
+
+
+FILE = backup_file.encode(Backup("cluster", 1.0, "", {"c/a/b": b"\xff"}))
+
+
+@pytest.mark.parametrize(
+    ("data", "says"),
+    [
+        (b"", "was not made by"),
+        (b"\xef\xbb\xbf" + FILE, "was not made by"),
+        (FILE[:-1], "checksum"),
+        (FILE[:30] + bytes([FILE[30] ^ 1]) + FILE[31:], "checksum"),
+        (FILE.replace(b"\n", b"\r\n"), "copied as text"),
+        (FILE.replace(b" 1\n", b" 2\n", 1), "newer format 2"),
+    ],
+    ids=["empty", "bom", "short", "flipped", "crlf", "newer"],
+)
+def test_a_damaged_file_is_refused_with_the_cause(data: bytes, says: str) -> None:
+    assert backup_file.decode(FILE).records == {"c/a/b": b"\xff"}
+    with pytest.raises(BackupInvalidError, match=says):
+        backup_file.decode(data)
