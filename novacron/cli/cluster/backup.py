@@ -57,7 +57,8 @@ def backup(args: argparse.Namespace) -> int:
         if os.path.lexists(path) and not (args.force and path.is_file()):
             remedy = "name another file" + ("" if args.force else ", or add --force")
             raise ArgumentError(f"cannot write {path}", why="it exists already", remedy=remedy)
-    client, data, request = client_for(args), bytearray(), {}
+    client, data = client_for(args), bytearray()
+    request: dict[str, Any] = {}
     while True:
         part = client.post("cluster/backup", request)
         data += base64.b64decode(part["data"])

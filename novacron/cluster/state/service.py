@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.cluster.authority_records import CERTIFICATES
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.members import MemberSync
 from novacron.cluster.state.backup import Backups
@@ -382,7 +383,9 @@ class Service:
 
     async def _update_deny_list(self) -> None:
         """Also without a quorum: a revoked peer must be refused then, too."""
-        self._serials = {one.serial: one.node_id for one in self.network.sessions()}
+        issued = self.collections.view(CERTIFICATES).values()
+        self._serials = {one.serial: one.node_id for one in issued}
+        self._serials |= {one.serial: one.node_id for one in self.network.sessions()}
         try:
             await trio.to_thread.run_sync(self._write_deny_list)
         except OSError as exc:

@@ -38,6 +38,8 @@ LINES = {
     "config explain": ["api.port"],
     "join": ["{rest} --token-file ./join.token"],
     "cluster join": ["--token-file ./join.token"],
+    "cluster backup": ["./{who}.cluster"],
+    "cluster restore": ["./backup.ncb --yes"],
     "token create": ["{who} --role viewer --output ./{who}.token"],
     "token rotate": ["{token} --output ./{who}.rotated"],
     "keys init": ["--to file:{data}/{who}.key"],

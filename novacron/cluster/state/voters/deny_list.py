@@ -19,8 +19,8 @@ from typing import Final
 from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
+from novacron.errors import SecurityError
 from novacron.security import Security
-from novacron.security.errors import SecurityError
 from novacron.security.pki.ledger import Ledger
 
 REMEMBER_SECONDS: Final = 825 * 86400.0
