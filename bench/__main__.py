@@ -26,6 +26,7 @@ SUBJECTS = {
     "state": "the state that nodes share, against a bare client of etcd and against Serf",
     "hde": "encoding: an adaptive node against each codec alone and zstd --adapt, by data and link",
     "vm": "virtual machines: a start against bare QEMU, a long list, restarts of the node under them",
+    "create": "CPU of a create in a cluster with 1,000 VMs, against one in an empty cluster",
     "migrate": "a running guest between two nodes, against the ways in which QEMU moves it by itself",
     "place": "where virtual machines are put: hosts needed, against first-fit, best-fit and an oracle",
     "acp": "congestion prevention: queues, goodput and fairness of nodes at a bottleneck, on and off",

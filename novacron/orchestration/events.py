@@ -76,6 +76,12 @@ class Events:
         """Whether some that came after *position* are gone, or it is no number of this run."""
         return not 0 <= self._next - 1 - position <= len(self._kept)
 
+    def subjects_since(self, position: int, kind: str) -> set[str] | None:
+        """The ids of what has changed past *position*; None: some events are lost."""
+        if self.lost(position):
+            return None
+        return {event.subject for event in self.since(position, kind, None)}
+
     def since(self, position: int, kind: str | None, name: str | None) -> list[Event]:
         """Those past *position*, oldest first.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import Counter
+from collections.abc import Collection
 from functools import partial
 from math import inf
 from typing import Final
@@ -110,16 +111,18 @@ class Replication:
         async with trio.open_nursery() as nursery:
             for id in self._rounds:
                 nursery.start_soon(keep_running, f"replicate VM {id}", partial(self._attend, id))
+            changed: Collection[str] = self._machines
             while True:
                 position = self._events.number - 1
-                for id in self._machines.keys() - self._rounds.keys():
-                    if self._wanted(id):
+                for id in changed:
+                    if id in self._machines and id not in self._rounds and self._wanted(id):
                         self._rounds[id] = _Rounds()
                         nursery.start_soon(
                             keep_running, f"replicate VM {id}", partial(self._attend, id)
                         )
                 await self._events.read(position, EVENT_WAIT_SECONDS, "vm")
                 await trio.sleep(LOOK / 5)
+                changed = self._events.subjects_since(position, "vm") or self._machines
 
     # --- What others ask ---------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
+from itertools import takewhile
 from random import Random
 from typing import Final
 
@@ -77,12 +78,30 @@ class Members:
 class _Records:
     """The records of one owner."""
 
-    __slots__ = ("collected", "rows", "version")
+    __slots__ = ("collected", "rows", "size", "tombstones", "version")
 
     def __init__(self) -> None:
         self.version = NOTHING
         self.collected = 0
         self.rows: dict[str, Row] = {}
+        """In the order of their numbers, so that a delta costs its own size."""
+        self.tombstones: dict[str, int] = {}
+        self.size = 0
+        """Bytes of the keys and values."""
+
+    def set(self, key: str, row: Row | None) -> None:
+        if (old := self.rows.pop(key, None)) is not None:
+            self.size -= _size(key, old.value)
+            self.tombstones.pop(key, None)
+        if row is not None:
+            self.rows[key] = row
+            self.size += _size(key, row.value)
+            if row.value is None:
+                self.tombstones[key] = row.number
+
+    def after(self, number: int) -> list[Row]:
+        newer = takewhile(lambda row: row.number > number, reversed(self.rows.values()))
+        return list(newer)[::-1]
 
 
 class Replica:
@@ -129,8 +148,9 @@ class Replica:
 
     def write(self, changes: Changes) -> None:
         """Raises StateFullError: they would be more than the quota."""
-        values = {row.key: row.value for row in self._own.rows.values()} | dict(changes)
-        size = sum(len(key) + len(value) for key, value in values.items() if value is not None)
+        size, rows = self._own.size, self._own.rows
+        for key, value in changes.items():
+            size += _size(key, value) - (_size(key, rows[key].value) if key in rows else 0)
         if size > QUOTA_BYTES:
             raise StateFullError(
                 "this node cannot tell the others more of itself",
@@ -141,7 +161,7 @@ class Replica:
 
     def collect(self) -> None:
         """Drop the tombstones that all members have seen."""
-        buried = [row.number for row in self._own.rows.values() if row.value is None]
+        buried = list(self._own.tombstones.values())
         if 0 < len(buried) <= MOST_TOMBSTONES:
             others = (self._seen.get(id, NOTHING) for id in self.members.ids if id != self.node)
             seen = min(others, default=self._own.version)
@@ -236,7 +256,7 @@ class Replica:
                 continue
             follows = has.epoch == records.version.epoch and has.number >= records.collected
             after = has.number if follows else 0
-            rows = [row for row in records.rows.values() if row.number > after]
+            rows = records.after(after)
             found.append(Delta(owner, records.version, after, records.collected, rows))
             size += sum(len(row.key) + len(row.value or b"") for row in rows)
             if size >= MESSAGE_BYTES:
@@ -254,26 +274,25 @@ class Replica:
     def _apply(self, delta: Delta) -> None:
         owner = delta.owner
         records = self._owners.setdefault(owner, _Records())
-        before = records.rows
-        rows = (before if delta.after else {}) | {row.key: row for row in delta.rows}
-        changes = {
-            row.key: row.value
-            for row in delta.rows
-            if row.value is not None and row != before.get(row.key)
-        } | {
-            key: None
-            for key, row in before.items()
-            if row.value is not None and (key not in rows or rows[key].value is None)
-        }
-        records.rows = {
-            key: row
-            for key, row in rows.items()
-            if row.value is not None or row.number > delta.collected
-        }
+        rows = {row.key: row for row in sorted(delta.rows, key=lambda row: row.number)}
+        gone = [] if delta.after else [key for key in records.rows if key not in rows]
+        changes: dict[str, bytes | None] = {}
+        for key in (*gone, *rows):
+            old, new = records.rows.get(key), rows.get(key)
+            value = None if new is None else new.value
+            if new != old and (value is not None or (old is not None and old.value is not None)):
+                changes[key] = value
+            records.set(key, new)
+        for key in [key for key, number in records.tombstones.items() if number <= delta.collected]:
+            records.set(key, None)
         self._news.setdefault(owner, records.version)
         self._digest ^= _hash(owner, records.version) ^ _hash(owner, delta.version)
         records.version, records.collected = delta.version, delta.collected
         self._changed(owner, changes)
+
+
+def _size(key: str, value: bytes | None) -> int:
+    return 0 if value is None else len(key) + len(value)
 
 
 def _hash(owner: str, version: Revision) -> int:
