@@ -11,9 +11,12 @@ from unittest.mock import AsyncMock
 from novacron.ml.engine import Engine
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.hosts.names import NameRegistry
 from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
 from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.peers import Node
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.names import Names
 from novacron.security import Principal
 from tests.orchestration.twins import Line
 
@@ -177,7 +180,11 @@ class InCluster:
         self.peers = line
         self.host = HostStandIn(line)
         self.neighbours = Neighbours(Node(line.name, line.name), line, self.tell)
-        self.forwarder = Forwarder(line, self.neighbours, self.machines, self.tasks, self.trash)
+        inventory = Inventory(None, print)
+        self.names = NameRegistry(inventory, Names(inventory), self.neighbours)
+        self.forwarder = Forwarder(
+            line, self.neighbours, self.names, self.machines, self.tasks, self.trash
+        )
         self.scheduler = PlacingStandIn(self)
         self.rebalancer = RebalancingStandIn()
         self.learner = LearningStandIn()

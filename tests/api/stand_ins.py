@@ -181,8 +181,11 @@ class TasksStandIn:
         self.changed.set()
         self.changed = trio.Event()
 
+    def has(self, reference: str) -> bool:
+        return not self.empty and len(reference) >= 4 and TASK_ID.startswith(reference)
+
     def view(self, reference: str) -> dict[str, Any]:
-        if self.empty or len(reference) < 4 or not TASK_ID.startswith(reference):
+        if not self.has(reference):
             raise VmNotFoundError(f"there is no task {reference}")
         return {
             "id": TASK_ID,

@@ -43,6 +43,7 @@ _OTHERS = {
     "node.join",
     "node.remove",
     "transfer.start",
+    "vm.name.release",
 }
 ROWS = [row for row in OPERATIONS if row.name not in _OTHERS and not row.name.startswith("token.")]
 """Those whose request is right where its description is: paths, say, must also be allowed. What they answer
