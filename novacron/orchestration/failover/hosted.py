@@ -274,9 +274,9 @@ class HostedMachines:
     def _image(self, image: Image) -> tuple[Image, list[Change]]:
         """The same image here, and what puts it on record where it is not."""
         images = self._inventory.images
-        for one in images.values():
-            if one.id == image.id or (one.kind, one.sha256) == (image.kind, image.sha256):
-                return one, []
+        # Not another copy of its content: one in a local pool would end the VM's fail-over.
+        if image.id in images:
+            return images[image.id], []
         if any(one.name.lower() == image.name.lower() for one in images.values()):
             image = image.model_copy(update={"name": f"{image.name[:54]}-{image.id[:8]}"})
         self._inventory.image_kept(image)

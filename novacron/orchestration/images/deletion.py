@@ -124,7 +124,11 @@ class ImageDeletion:
             silent = [node for node in nodes[1:] if node not in held]
             older = [node for node in silent if not self._catalog.publishes(node.id)]
             asked = {node.id for node in held}
-            users = [user for user in found.users_of(copies) if user.node.id not in asked]
+            users = [
+                user
+                for user in found.users_of(copies)
+                if user.recoverable or user.node.id not in asked
+            ]
             for node in older:
                 users += await self._users_on_older(node, copies, found, principal)
             _refuse(image, held, users)

@@ -23,9 +23,11 @@ class User(Record):
     name: str
     node: Node
     is_vm: bool = True
+    recoverable: bool = False
+    """Whether it is a VM that its node has lost, so that asking the node does not find it."""
 
     def __str__(self) -> str:
-        return f"{self.name} ({self.node.name})"
+        return f"{self.name} ({'recoverable from ' * self.recoverable}{self.node.name})"
 
 
 class Found(Record):
@@ -66,6 +68,10 @@ class ImageSurvey:
             for id in use.images:
                 if not user.is_vm or (use.node, id) not in known:
                     users.setdefault(id, set()).add(user)
+        for use in self._uses.recoverable():
+            user = User(use.user, Node(use.node, use.node_name), recoverable=True)
+            for id in use.images:
+                users.setdefault(id, set()).add(user)
         return Found(self._catalog.copies(listed), users, {node.id for node in listed})
 
     def group(self, reference: str, found: Found) -> list[Copy]:

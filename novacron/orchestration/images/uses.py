@@ -6,10 +6,13 @@ so the node that takes it over replaces it. A change of one VM costs at most one
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.records import IMAGE_USES, ImageUse
 from novacron.orchestration.vms.inventory import Inventory, images_of
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
 VM: Final = "vm"
 TRASH: Final = "trash"
 REPLICA: Final = "replica"
+_ID: Final = re.compile(r'"(?:image|kernel|initrd)": "([0-9a-f-]{36})"')
 
 
 class ReplicaImages(Protocol):
@@ -59,6 +63,23 @@ class ImageUses:
             if use.node != own and use.node in members
         }
         return others | {key: use for key in self._keys() if (use := self._use(key))}
+
+    def recoverable(self) -> list[ImageUse]:
+        """The VMs that no node answers for any more, and that ``vm recover`` can still bring back."""
+        members, found = self._catalog.members(), []
+        for record in self._catalog.view(VMS).values():
+            if (record.missing or record.node not in members) and not record.obstacle:
+                # As text, which also works for the spec of a later release.
+                images = tuple(_ID.findall(json.dumps(record.spec)))
+                found.append(
+                    ImageUse(
+                        user=record.name,
+                        node=record.node,
+                        node_name=record.node_name,
+                        images=images,
+                    )
+                )
+        return found
 
     def _keys(self) -> list[str]:
         return [

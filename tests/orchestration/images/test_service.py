@@ -5,6 +5,7 @@ import trio
 
 from novacron.api.operations.answers import ClusterImage
 from novacron.cluster.state.errors import StateAwayError
+from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES
 from novacron.orchestration.requests import DeleteVm
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
@@ -191,6 +192,23 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         await site.stop("old")
         with pytest.raises(VmUnavailableError, match="old does not answer"):
             await deleted(a, "setup")
+
+
+async def test_a_recoverable_vm_of_a_removed_node_keeps_its_image(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        await imported(b, "setup", kind="iso", pool="team")
+        box = await created(b, "box", iso="setup", pool="team")
+        record = VmRecord(name="box", node="b", node_name="b", spec=box.model_dump(mode="json"))
+        await a.image_catalog.collections.update(VMS, box.id, lambda old: record)
+        await until(lambda: a.inventory.images)
+        await site.stop("b")
+        del site.board.nodes["b"]
+        with pytest.raises(VmConflictError, match=r"in use by box \(recoverable from b\)"):
+            await deleted(a, "setup")
+        await a.image_catalog.collections.update(VMS, box.id, lambda old: None)
+        await deleted(a, "setup")
+        assert files(a, "team") == []
 
 
 async def test_local_images_need_no_quorum_and_are_published_later(open_site):
