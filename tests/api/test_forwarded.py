@@ -13,10 +13,11 @@ import trio
 import trio.testing
 
 from novacron.api.forwarded import ForwardedCalls
+from novacron.api.operations.caller import Caller
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.orchestration.hosts.calls import CALL
-from novacron.security import Role
+from novacron.security import Principal, Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node, running
 from tests.api.stand_ins import TASK_ID, OrchestrationStandIn
@@ -249,6 +250,18 @@ async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
     assert pair.a.network.forgotten == pair.here.failover.given_up == ["b"]
     assert pair.a.state is not None
     assert pair.a.state.confirmed_removal == "b"
+
+
+async def test_a_removal_that_a_peer_forwards_frees_no_vote(pair: Pair) -> None:
+    pair.board.broken = True
+    [remove] = [
+        one for one in Router(pair.a.api()._services).operations if one.name == "node.remove"
+    ]
+    caller = Caller(Principal("token", "claimed", Role.OPERATOR), via="spare")
+    await remove.handler(caller, remove.request_record().model_validate({"node": "b"}))
+    assert pair.a.network is not None
+    assert pair.a.state is not None
+    assert (pair.a.network.forgotten, pair.a.state.confirmed_removal) == (["b"], "")
 
 
 async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair) -> None:

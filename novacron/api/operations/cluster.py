@@ -148,7 +148,8 @@ class Cluster(Group):
         left = await remove_node(
             node, network, orchestration.neighbours, orchestration.failover.give_up
         )
-        if self._services.state is not None:
+        # A forwarded call is only a peer's word, which must not free a vote.
+        if self._services.state is not None and not caller.via:
             await self._services.state.confirm_removal(node.id)
         fates = orchestration.failover.recovery.node_removed(node.id)
         vms = {vm["name"] for vm in (*left, *fates) if vm["id"] not in own_vms}
