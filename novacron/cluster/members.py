@@ -30,6 +30,7 @@ class MemberRecord(SharedRecord):
     address: str = Field(max_length=MAX_TEXT)
     since: int = Field(ge=0, le=MAX_SINCE)
     removed: bool = False
+    by_operator: bool = False
 
 
 MEMBERS: Final = Collection("members", MemberRecord)
@@ -46,11 +47,20 @@ class ConfirmedRemoval(SharedRecord):
 CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, voters_only=True)
 
 
-def merged(member: Member, removed: bool, stored: MemberRecord | None) -> MemberRecord:
-    """The later start wins. For the same start, empty fields are filled in and a removal wins."""
+def record_of(member: Member, *, removed: bool = False, by_operator: bool = False) -> MemberRecord:
     # A node that listens on every address knows only its port; a voter fills in the host that it sees.
     address = "" if member.address.startswith(":") else member.address
-    local = MemberRecord(name=member.name, address=address, since=member.since, removed=removed)
+    return MemberRecord(
+        name=member.name,
+        address=address,
+        since=member.since,
+        removed=removed,
+        by_operator=by_operator,
+    )
+
+
+def merged(local: MemberRecord, stored: MemberRecord | None) -> MemberRecord:
+    """The later start wins. For the same start, empty fields are filled in and a removal wins."""
     if stored is None:
         return local
     if local.since != stored.since:
@@ -61,7 +71,8 @@ def merged(member: Member, removed: bool, stored: MemberRecord | None) -> Member
         update={
             "name": stored.name or local.name,
             "address": stored.address or local.address,
-            "removed": stored.removed or removed,
+            "removed": stored.removed or local.removed,
+            "by_operator": stored.by_operator or local.by_operator,
         }
     )
 
@@ -104,7 +115,7 @@ class MemberSync:
             return
         if node_id != members.own.node_id:
             member = Member(node_id, record.name, record.address, record.since)
-            members.learn(member, removed=record.removed)
+            members.learn(member, removed=record.removed, by_operator=record.by_operator)
         elif record.removed and record.since >= members.own.since:
             logger.warning("this node was removed from the cluster while it ran, and rejoins")
             members.supersede(record.since)
@@ -118,12 +129,14 @@ class MemberSync:
         others = members.all()
         if not others and not members.removed:
             return
-        known = [(members.own, False), *((member, True) for member in members.removed.values())]
+        known = {members.own.node_id: record_of(members.own)}
+        for node_id, member in members.removed.items():
+            by_operator = node_id in members.removed_by_operator
+            known[node_id] = record_of(member, removed=True, by_operator=by_operator)
         if self._collections.is_voter():
             # For nodes that are down, or of a release without this collection.
-            known += [(member, False) for member in others if member.since]
+            known |= {member.node_id: record_of(member) for member in others if member.since}
         records = self._collections.view(MEMBERS)
-        for member, removed in known:
-            stored = records.get(member.node_id)
-            if merged(member, removed, stored) != stored:
-                self._collections.publish(MEMBERS, member.node_id, partial(merged, member, removed))
+        for node_id, local in known.items():
+            if merged(local, records.get(node_id)) != records.get(node_id):
+                self._collections.publish(MEMBERS, node_id, partial(merged, local))

@@ -69,7 +69,10 @@ class Members:
         self._seen_at: dict[str, float] = {}
         self._removed: dict[str, Member] = {}
         """Tombstones of removed nodes: gossip about the same or an earlier start is ignored."""
-        self._removals_to_probe: dict[str, Member] = {}
+        self.removed_by_operator: set[str] = set()
+        """Of the removed nodes, those that a person has declared gone. Of the others only a successor is
+        known: their hosts may be cut off, and still run VMs."""
+        self._removals_to_probe: dict[str, tuple[Member, bool]] = {}
         """Removed nodes with which this one still has a session, which may be dead."""
         self._replaced: set[str] = set()
         self.revoked: set[str] = set()
@@ -92,7 +95,7 @@ class Members:
                 self._refresh()
                 self._remove_replaced()
                 while self._removals_to_probe:
-                    nursery.start_soon(self._remove_if_dead, self._removals_to_probe.popitem()[1])
+                    nursery.start_soon(self._remove_if_dead, *self._removals_to_probe.popitem()[1])
                 now_disputed = frozenset(self._registry.disputed)
                 for node_id in disputed ^ now_disputed:
                     self._change(node_id)
@@ -166,10 +169,10 @@ class Members:
             self.version += 1
             self._registry.wake()
 
-    def learn(self, member: Member, *, removed: bool) -> None:
+    def learn(self, member: Member, *, removed: bool, by_operator: bool) -> None:
         """Take an entry from elsewhere than a peer. A removal applies unless the node is alive."""
         if removed:
-            self._tombstone(member)
+            self._tombstone(member, by_operator)
         else:
             self._merge(member)
 
@@ -183,11 +186,11 @@ class Members:
                     self._seen_at[session.node_id] = now
 
     def remove(self, node_id: str) -> bool:
-        """Remove that node, and have the others do so. False: there is a session with it."""
+        """An operator removes that node, and the peers follow. False: there is a session with it."""
         if has_session(self._registry, node_id):
             return False
-        if node_id in self._known:
-            self._tombstone(self._known[node_id])
+        if member := self._known.get(node_id) or self._removed.get(node_id):
+            self._tombstone(member, by_operator=True)
         return True
 
     async def push(self) -> None:
@@ -218,31 +221,36 @@ class Members:
                     new.node_id,
                     old.node_id,
                 )
-                self._tombstone(old)
+                self._tombstone(old, by_operator=False)
 
-    async def _remove_if_dead(self, member: Member) -> None:
+    async def _remove_if_dead(self, member: Member, by_operator: bool) -> None:
         if not await is_alive(self._registry, member.node_id):
-            self._tombstone(member)
+            self._tombstone(member, by_operator)
 
-    def _tombstone(self, member: Member) -> None:
+    def _tombstone(self, member: Member, by_operator: bool) -> None:
         """*member* is gone for good, unless it runs or was started since."""
         node_id = member.node_id
         known, removed = self._known.get(node_id), self._removed.get(node_id)
-        if (known is not None and known.since > member.since) or (
-            known is None and removed is not None and removed.since >= member.since
-        ):
+        if known is not None and known.since > member.since:
+            return
+        was_by_operator = node_id in self.removed_by_operator
+        if removed is not None and (removed.since, was_by_operator) >= (member.since, by_operator):
             return
         if has_session(self._registry, node_id):
-            self._removals_to_probe[node_id] = member
+            self._removals_to_probe[node_id] = member, by_operator
             self._registry.wake()
             return
         self._removed[node_id] = member
+        self.removed_by_operator.discard(node_id)
+        if by_operator:
+            self.removed_by_operator.add(node_id)
         self._known.pop(node_id, None)
         self._seen_at.pop(node_id, None)
         self._in_use.pop(node_id, None)
         if len(self._removed) > MOST_MEMBERS:
             oldest = next(iter(self._removed))
             del self._removed[oldest], self._changed[oldest]
+            self.removed_by_operator.discard(oldest)
         self._change(node_id)
 
     def seen_seconds(self, node_id: str) -> float:
@@ -282,7 +290,8 @@ class Members:
 
     def _row(self, node_id: str) -> dict[str, Any]:
         if (gone := self._removed.get(node_id)) is not None:
-            return {**gone._asdict(), "seen_seconds": EXPIRED_SECONDS, "removed": True}
+            marks = {"removed": True, "by_operator": node_id in self.removed_by_operator}
+            return {**gone._asdict(), "seen_seconds": EXPIRED_SECONDS, **marks}
         here = self._registry.find(node_id) is not None
         seen = 0 if here else min(int(self.seen_seconds(node_id)), MAX_SINCE)
         row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
@@ -308,7 +317,7 @@ class Members:
         if member.node_id == self.own.node_id:
             return
         if row.get("removed") is True:
-            self._tombstone(member)
+            self._tombstone(member, row.get("by_operator") is True)
             return
         self._merge(member, first_hand=first_hand)
         if member.node_id in self._known:
@@ -325,6 +334,7 @@ class Members:
             if len(self._known) >= MOST_MEMBERS:
                 return
             del self._removed[member.node_id]
+            self.removed_by_operator.discard(member.node_id)
         if known is None:
             if len(self._known) >= MOST_MEMBERS:
                 return

@@ -245,7 +245,7 @@ async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
             )
         pair.board.broken = True
         removed = await client.delete("/api/v1/cluster/nodes/b")
-        assert removed.json() == {"node_id": "b", "name": "b", "vms": ["web"]}
+        assert removed.json() == {"node_id": "b", "name": "b", "vms": ["web"], "fates": []}
     assert pair.a.network is not None
     assert pair.a.network.forgotten == pair.here.failover.given_up == ["b"]
     assert pair.a.state is not None

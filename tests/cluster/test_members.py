@@ -8,7 +8,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.cluster.members import MEMBERS, MemberRecord, merged
+from novacron.cluster.members import MEMBERS, MemberRecord, merged, record_of
 from novacron.network.members import Member
 from tests.cluster.state.nodes import StateNode, state_nodes
 from tests.network.conftest import until
@@ -21,7 +21,9 @@ def test_publications_converge_in_any_order(entries: list[tuple[int, str, bool]]
     def published(order: list[tuple[int, str, bool]]) -> MemberRecord | None:
         record = None
         for since, address, removed in order:
-            record = merged(Member("id", "name", address, since), removed, record)
+            record = merged(
+                record_of(Member("id", "name", address, since), removed=removed), record
+            )
         return record
 
     assert published(entries) == published(entries[::-1]) == published(entries * 2)
@@ -41,7 +43,9 @@ async def test_the_copy_on_disk_leads_to_the_peers_and_a_removed_node_rejoins(
         await second.stop()
         await until(lambda: first.trust.network.session(second.id) is None)
         assert await first.trust.network.remove_member(second.id)
-        await until(lambda: (found := record(first, second)) and found.removed)
+        await until(
+            lambda: (found := record(first, second)) and found.removed and found.by_operator
+        )
         members = first.service.members
         assert not members.is_removal_confirmed(second.id), "any node can claim a removal"
         members.confirm_removal(second.id)

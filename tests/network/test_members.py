@@ -176,12 +176,13 @@ async def test_a_removal_outlasts_dead_sessions_and_a_restart(
             assert await first.network.remove_member(dead.id)
             await wait_known(second, "node-1", "node-2")
             assert second.network.members.name_of(dead.id) == "node-3"
+            assert second.network.members.removed_by_operator == {dead.id}
             nursery.cancel_scope.cancel()
         async with trio.open_nursery() as nursery:
             await stop(first, second)
             first = await make_node(1, data=tmp_path).start(nursery)
             assert names(first) == ["node-1", "node-2"]
-            assert list(first.network.members.removed) == [dead.id]
+            assert first.network.members.removed_by_operator == {dead.id}
             await stop(first)
             nursery.cancel_scope.cancel()
 
@@ -213,6 +214,7 @@ async def test_a_reinstalled_host_replaces_its_former_identity_but_not_a_namesak
                 await until(lambda node=node: old.id in node.network.members.removed)
                 ids = {row["node_id"] for row in node.network.nodes()}
                 assert ids == {first.id, namesake.id, new.id}
+                assert not node.network.members.removed_by_operator, "its host may still run VMs"
             nursery.cancel_scope.cancel()
 
 

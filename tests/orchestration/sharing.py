@@ -49,7 +49,11 @@ class Member:
             outside=cluster.failover,
             mode=SimpleNamespace(chosen=True, why_gossip="there are no voters"),
             in_cluster=trio.Event(),
-            network=SimpleNamespace(members=SimpleNamespace(removed=cluster.removed, name_of=str)),
+            network=SimpleNamespace(
+                members=SimpleNamespace(
+                    removed=cluster.removed, removed_by_operator=cluster.removed, name_of=str
+                )
+            ),
         )
         self.service.in_cluster.set()
         self.host.state = state_of(self.service)

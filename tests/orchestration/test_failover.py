@@ -41,7 +41,9 @@ class SharingNode:
         store = StateClient(name, lambda: [] if self.cut else engines)
         service = SimpleNamespace(store=store, outside=engines, in_cluster=trio.Event())
         service.in_cluster.set()
-        service.network = SimpleNamespace(members=SimpleNamespace(removed={}, name_of=str))
+        service.network = SimpleNamespace(
+            members=SimpleNamespace(removed={}, removed_by_operator=(), name_of=str)
+        )
         self.service = service
         self.host.state = state_of(service)
 

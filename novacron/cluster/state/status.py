@@ -48,8 +48,9 @@ async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
     seated = [*keepers.nodes, *keepers.copies]
     for node in seated:
         if node in service.network.members.removed:
-            names[node] = service.network.members.name_of(node)
-            why += f"; {names[node]} was removed, and its place goes to the next spare node"
+            # A reinstalled host may have the same name by now.
+            names[node] = f"{service.network.members.name_of(node)} (removed)"
+            why += f"; the place of {names[node]} goes to the next node that can vote"
     others = [row["node_id"] for row in rows if row["node_id"] not in seated]
     said = await _survey(service, [*seated, *others[:MOST_OTHERS]])
     seats = [

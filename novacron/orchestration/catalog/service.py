@@ -117,8 +117,10 @@ class Catalog:
         await self.collections.synchronized.wait()
 
     def is_removed(self, node: str) -> bool:
-        """Whether the node with this id is known to be gone for good."""
-        return self._service is not None and node in self._service.network.members.removed
+        """Whether the node with this id is gone for good by an operator's word. That another host has taken
+        its name does not prove that it is off."""
+        service = self._service
+        return service is not None and node in service.network.members.removed_by_operator
 
     def name_of(self, node: str) -> str:
         """Also of a removed node."""
