@@ -77,7 +77,7 @@ class Swarm:
             mode,
         )
         self.neighbours = Neighbours(own, peers, self._report)
-        self.names = NameRegistry(parts.inventory, parts.admission.names, self.neighbours)
+        self.names = NameRegistry(parts.inventory, parts.admission.names, self.neighbours, peers)
         parts.admission.names.cluster = self.names
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, parts.machines, parts.tasks, parts.trash

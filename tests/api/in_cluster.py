@@ -181,7 +181,7 @@ class InCluster:
         self.host = HostStandIn(line)
         self.neighbours = Neighbours(Node(line.name, line.name), line, self.tell)
         inventory = Inventory(None, print)
-        self.names = NameRegistry(inventory, Names(inventory), self.neighbours)
+        self.names = NameRegistry(inventory, Names(inventory), self.neighbours, line)
         self.forwarder = Forwarder(
             line, self.neighbours, self.names, self.machines, self.tasks, self.trash
         )

@@ -8,6 +8,7 @@ import trio
 
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.names import VM_NAMES
 from novacron.orchestration.requests import (
     CloneVm,
@@ -33,6 +34,7 @@ class Cluster:
         self.board = Switchboard()
         self.mode = SimpleNamespace(why_gossip="")
         self.hosts = {}
+        self._up = set()
         self._new_data_directory = new_data_directory
 
     @asynccontextmanager
@@ -47,6 +49,8 @@ class Cluster:
         service = SimpleNamespace(collections=collections, mode=self.mode, in_cluster=trio.Event())
         service.in_cluster.set()
         await collections.open()
+        host.peers.sees = lambda: dict.fromkeys(self._up - {name})
+        self._up.add(name)
         async with host.running() as parts, trio.open_nursery() as nursery:
             parts.collections = collections
             nursery.start_soon(collections.run)
@@ -56,6 +60,7 @@ class Cluster:
             yield parts
             nursery.cancel_scope.cancel()
         host.peers.methods.clear()
+        self._up.remove(name)
 
 
 @pytest.fixture
@@ -164,7 +169,10 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
     async with cluster.node("b") as b, cluster.node("c") as c:
         async with cluster.node("a") as a:
             lost, moved = await put(a, "web"), await put(a, "db")
-            await recorded(b, web="a", db="a")
+            forgotten = await put(a, "mail")
+            for vm in (lost, moved, forgotten):
+                await b.collections.commit((), [VMS.put(vm.id, a.swarm.catalog.describe(vm))])
+            await recorded(c, web="a", db="a", mail="a")
             await b.swarm.neighbours.look()
             await c.swarm.neighbours.look()
             with pytest.raises(VmConflictError, match="that node answers"):
@@ -173,19 +181,28 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
             await b.machines.create(stopped("web"), "test")
         assert "novacron vm release-name web" in caught.value.remedy
         with pytest.raises(VmNotFoundError):
-            await c.swarm.names.release("mail")
+            await c.swarm.names.release("shop")
+        await b.collections.commit((), [VMS.delete(forgotten.id)])
+        await b.machines.edit(EditVm(vm=(await put(b, "new")).id, name="mail"))
         assert (await c.swarm.names.release("WEB"))["vms"] == [{"id": lost.id, "node": "a"}]
 
         # A VM that has failed over and is deleted keeps no name, whatever its first node reported.
         c.inventory.cache(moved)
-        await recorded(b, db="c")
+        await recorded(b, db="c", mail="b")
         await c.inventory.drop(moved.id)
-        await recorded(b)
+        await recorded(b, mail="b")
         for name in ("web", "db"):
             await create(b, name, start=False)
         assert (await c.swarm.forwarder.owner(OfVm(vm="web"), ANN)).name == "b"
-        async with cluster.node("a"):
-            await recorded(b, web="ab", db="ab")
+        async with cluster.node("a") as a:
+            await recorded(b, web="ab", db="ab", mail="ab")
+            # As after its data directory was restored from a backup.
+            record = a.swarm.catalog.describe(lost).model_copy(
+                update={"name": "shop", "missing": True}
+            )
+            await b.collections.commit((), [VMS.put("unknown", record)])
+            with pytest.raises(VmConflictError, match="a has lost its record"):
+                await b.machines.create(stopped("shop"), "test")
 
 
 async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cluster):

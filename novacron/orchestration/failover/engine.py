@@ -39,6 +39,8 @@ TAKEN: Final = "vm/taken/"
 that no other record tells that node when it is back."""
 SURVEY: Final = 10.0
 """Seconds between two looks at who owns what while no node is lost."""
+TEND_ALL_SECONDS: Final = EVERY
+"""Between two passes over all VMs: a change of the voters or of the owners has no event."""
 RETRY: Final = 0.5
 """Seconds after a heartbeat without an answer."""
 FAREWELL_SECONDS: Final = 4.0
@@ -94,6 +96,7 @@ class Failover:
         """Held while updating the launcher: what is told last counts."""
         self._settled = trio.Event()
         self._wanted = trio.Event()
+        self._changed: set[str] = set()
         self._tended = trio.lowlevel.ParkingLot()
         self._surveyed = float("-inf")
         self._nursery: trio.Nursery | None = None
@@ -150,7 +153,7 @@ class Failover:
             told = self._described.get(id, b"")
             return id in self._hosted.marked() and told != self._hosted.description(id)
 
-        self.changed()
+        self.changed([id])
         with trio.move_on_after(TERM):
             while pending():
                 await self._tended.park()
@@ -245,17 +248,26 @@ class Failover:
                     self._tell_away(away=True)
                 await trio.sleep_until(began + pause)
 
-    def changed(self) -> None:
-        """A local VM changed."""
+    def changed(self, ids: Collection[str] | None = None) -> None:
+        """These local VMs changed; None: any may have."""
+        self._changed.update(self._hosted.ids() if ids is None else ids)
         self._wanted.set()
 
     async def _tend_always(self) -> None:
+        all_at = trio.current_time()
         while True:
             self._wanted = trio.Event()
+            ids, self._changed = self._changed, set()
             if self.holds():
-                await self.tend()
+                if trio.current_time() >= all_at:
+                    all_at = trio.current_time() + TEND_ALL_SECONDS
+                    ids.update(self._hosted.ids(), self._owned)
+                await self.tend(ids)
                 self._tended.unpark_all()
-            with trio.move_on_after(EVERY):
+            else:
+                all_at = trio.current_time()
+            left = all_at - trio.current_time()
+            with trio.move_on_after(left if left > 0 else EVERY):
                 await self._wanted.wait()
                 # Changes come in bursts.
                 await trio.sleep(RETRY / 5)
@@ -287,9 +299,9 @@ class Failover:
 
     # --- Machines of this node -----------------------------------------------------------------------
 
-    async def tend(self) -> None:
+    async def tend(self, ids: Collection[str]) -> None:
         """Share what is new here, and let go of what others have."""
-        for id in {*self._hosted.ids(), *self._owned}:
+        for id in ids:
             try:
                 await self._tend(id)
             except StateError as exc:
@@ -301,8 +313,11 @@ class Failover:
                 log.exception("cannot share a VM with other nodes", extra={"vm": id})
 
     async def _tend(self, id: str) -> None:
-        described = None if self.why_not() else self._hosted.description(id)
-        owner = self._others.get(id)
+        described, owner = self._hosted.description(id), self._others.get(id)
+        if described is None and owner is None and id not in self._owned:
+            return
+        if self.why_not():
+            described = None
         seen = Seen(
             self._node if id in self._owned else None if owner is None else owner.node,
             here=id in self._hosted.ids(),

@@ -115,11 +115,10 @@ class FailoverService:
             nursery.start_soon(
                 keep_running, "probe shared pools", lambda: self._proofs.run(engine.other_owners)
             )
-            position: int | None = None
             while True:
-                found = await self._events.read(position, 60.0, "vm")
-                position = found["next"]
-                engine.changed()
+                position = self._events.number - 1
+                await self._events.read(position, 60.0, "vm")
+                engine.changed(self._events.subjects_since(position, "vm"))
 
     async def leave(self) -> None:
         """This node stops, and is to be back."""

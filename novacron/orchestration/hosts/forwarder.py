@@ -101,10 +101,8 @@ class Forwarder:
             found = self._neighbours.find(node)
             return None if found.id == self._neighbours.own.id else found
         if vm := getattr(request, "vm", None):
-            if not self._peers.all():
-                return None
-            if self._machines.has(vm):
-                await self._names.check_unambiguous(vm)
+            await self._names.check_unambiguous(vm)
+            if self._machines.has(vm) or not self._peers.all():
                 return None
             neighbour = await self._neighbours.owner(vm, self._names.still_has_name)
             return neighbour.node if neighbour else None

@@ -2,7 +2,7 @@
 
 A name is reserved by a commit. Each node keeps its own entries equal to its inventory, in the background, so an
 entry may be outdated: before one refuses anything, the nodes are asked. It counts by itself only for a node that
-does not answer. Without a quorum, asking is all there is.
+does not answer, and only while the catalog has the VM. Without a quorum, asking is all there is.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ import trio
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
-from novacron.orchestration.peers import Node
+from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.references import ambiguous_name
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import Names
@@ -56,14 +57,17 @@ class _Claim(Record):
 
     vm_id: str
     node: Node
-    state: Literal["exists", "reserving", "silent"]
-    """silent: its node does not answer."""
+    state: Literal["exists", "reserving", "silent", "missing"]
+    """silent: its node does not answer. missing: its node has lost its record, and it can be recovered."""
 
 
 class NameRegistry:
     """Implements :class:`novacron.orchestration.vms.names.ClusterNames`."""
 
-    def __init__(self, inventory: Inventory, names: Names, neighbours: Neighbours) -> None:
+    def __init__(
+        self, inventory: Inventory, names: Names, neighbours: Neighbours, peers: Peers
+    ) -> None:
+        self._peers = peers
         self._inventory = inventory
         self._names = names
         self._neighbours = neighbours
@@ -74,11 +78,13 @@ class NameRegistry:
         VM on record while the old one has not heard of a fail-over, and would take turns for ever."""
         self._released: set[tuple[str, str]] = set()
         """Node and VM of the names that were released here, although that node's last report shows them."""
+        self._missing: set[str] = set()
+        """Ids of the VMs that are in the catalog, but not on their node."""
 
     # --- Giving a name -------------------------------------------------------------------------------
 
     async def check(self, name: str, vm_id: str) -> None:
-        for claim in await self._suspected_claims(name):
+        for claim in await self._claims(name, self._known(name)) if self._suspects(name) else ():
             if claim.state != "reserving":
                 raise _taken(name, claim)
 
@@ -100,7 +106,7 @@ class NameRegistry:
         own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
         record, revision = None, None
         for _ in range(COMMIT_ATTEMPTS):
-            if record is not None or self._is_reported(name):
+            if record is not None or self._suspects(name):
                 for claim in await self._claims(name, record):
                     # One that has not won a commit either has to win this race.
                     if claim.state != "reserving" or (record and claim.vm_id in record.vms):
@@ -131,6 +137,8 @@ class NameRegistry:
         """
         claims = await self._claims(name, self._known(name))
         silent = {claim.vm_id: claim.node for claim in claims if claim.state == "silent"}
+        if not silent and claims and claims[0].state == "missing":
+            raise _taken(name, claims[0])
         if not silent and (claims or self._inventory.named(name)):
             node = claims[0].node if claims else self._neighbours.own
             raise VmConflictError(
@@ -164,42 +172,62 @@ class NameRegistry:
     # --- Who has a name ------------------------------------------------------------------------------
 
     async def check_unambiguous(self, name: str) -> None:
-        """Raises VmInvalidError: VMs of other nodes have the *name* of one here."""
-        here = [(vm.id, vm.name, self._own.node_name) for vm in self._inventory.named(name)]
-        if here:
-            claims = await self._suspected_claims(name)
-            others = [
-                (one.vm_id, name, one.node.name) for one in claims if one.state != "reserving"
-            ]
-            if others:
-                raise ambiguous_name(name, here + others)
+        """Raises VmInvalidError: several VMs have the name, and not all are on this node."""
+        vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.named(name)]
+        suspects = self._suspects(name)
+        if suspects and len(vms) + len(suspects) > 1:
+            claims = await self._claims(name, self._known(name))
+            vms += [(one.vm_id, name, one.node.name) for one in claims if one.state != "reserving"]
+            if len(vms) > 1:
+                raise ambiguous_name(name, vms)
 
     def still_has_name(self, silent: Neighbour, vm_id: str, name: str) -> bool:
         """Whether the last report of a node that does not answer still holds: since then the VM may have
         failed over and been deleted, or its name released."""
-        if (silent.node.id, vm_id) in self._released:
-            return False
         if self._has_quorum() and silent.host is not None and silent.host.reserves_names:
             record = self._known(name)
-            return record is not None and vm_id in record.vms
-        return True
+            holder = record.vms.get(vm_id) if record else None
+            return holder is not None and self._counts(vm_id, holder)
+        return (silent.node.id, vm_id) not in self._released
 
-    async def _suspected_claims(self, name: str) -> list[_Claim]:
-        """Asks nobody unless the copy or a report shows another node's VM of that name."""
+    def _counts(self, vm_id: str, holder: Holder) -> bool:
+        """Whether an entry keeps its name although its node does not confirm it. A VM that is not in the
+        catalog was deleted or forgotten, or never created; unless its node is only slow to publish it."""
+        if (
+            self._service is None
+            or holder.node == self._own.node
+            or (holder.node, vm_id) in self._released
+        ):
+            return False
+        return vm_id in self._service.collections.view(VMS) or holder.node in self._peers.sees()
+
+    def _suspects(self, name: str) -> set[str]:
+        """Ids of the VMs of other nodes that may have the name, without asking anybody. Nodes of earlier
+        releases, and those without a quorum, have only their reports."""
         record = self._known(name)
-        recorded = record is not None and any(
-            id not in self._inventory.machines for id in record.vms
-        )
-        return await self._claims(name, record) if recorded or self._is_reported(name) else []
+        found = {id for id, one in record.vms.items() if self._counts(id, one)} if record else set()
+        found.update(self._missing_claims(name))
+        for one in self._neighbours.known():
+            for vm in one.machines.named(name):
+                if one.state == "answers" or self.still_has_name(one, vm["id"], name):
+                    found.add(vm["id"])
+        return {id for id in found if id not in self._inventory.machines}
+
+    def _missing_claims(self, name: str) -> dict[str, _Claim]:
+        records = self._service.collections.view(VMS) if self._service else {}
+        return {
+            id: _Claim(id, Node(record.node, record.node_name), "missing")
+            for id in self._missing
+            if (record := records.get(id)) and record.name.lower() == name.lower()
+        }
 
     async def _claims(self, name: str, record: VmName | None) -> list[_Claim]:
         """Asks all nodes, since the VM of an entry may have moved on."""
         search = await self._neighbours.search(name)
         self._released = {pair for pair in self._released if pair[0] not in search.answered}
-        claims: dict[str, _Claim] = {}
+        claims = self._missing_claims(name)
         for id, holder in record.vms.items() if record else ():
-            silent = holder.node != self._own.node and holder.node not in search.answered
-            if silent and (holder.node, id) not in self._released:
+            if holder.node not in search.answered and self._counts(id, holder):
                 node = Node(holder.node, holder.node_name or holder.node[:8])
                 claims[id] = _Claim(id, node, "silent")
         for id, node in search.reserving.items():
@@ -212,15 +240,6 @@ class NameRegistry:
             elif self.still_has_name(one, id, name):
                 claims.setdefault(id, _Claim(id, one.node, "silent"))
         return [claim for id, claim in claims.items() if id not in self._inventory.machines]
-
-    def _is_reported(self, name: str) -> bool:
-        """Nodes of earlier releases, and those without a quorum, have no entries."""
-        return any(
-            vm["id"] not in self._inventory.machines
-            and (one.state == "answers" or self.still_has_name(one, vm["id"], name))
-            for one in self._neighbours.known()
-            for vm in one.machines.named(name)
-        )
 
     def _known(self, name: str) -> VmName | None:
         if self._service is None:
@@ -243,16 +262,18 @@ class NameRegistry:
         collections = service.collections
         self._service = service
         collections.subscribe(VM_NAMES, self.reconcile)
+        collections.subscribe(VMS, self._catalog_changed)
         collections.subscribe_reload(self._reconcile_all)
         self._inventory.observers.append(self._vm_changed)
         try:
+            self._missing = {id for id, record in collections.view(VMS).items() if record.missing}
             if collections.synchronized.is_set():
                 self._reconcile_all()
             await trio.sleep_forever()
         finally:
             self._inventory.observers.remove(self._vm_changed)
-            collections.unsubscribe(self.reconcile)
-            collections.unsubscribe(self._reconcile_all)
+            for callback in (self.reconcile, self._catalog_changed, self._reconcile_all):
+                collections.unsubscribe(callback)
             self._service = None
 
     def reconcile(self, name: str) -> None:
@@ -283,6 +304,14 @@ class NameRegistry:
         for key in list(self._service.collections.view(VM_NAMES)):
             self.reconcile(key)
 
+    def _catalog_changed(self, vm_id: str) -> None:
+        assert self._service is not None
+        record = self._service.collections.view(VMS).get(vm_id)
+        if record is not None and record.missing:
+            self._missing.add(vm_id)
+        else:
+            self._missing.discard(vm_id)
+
     def _vm_changed(self, before: Vm | None, after: Vm | None) -> None:
         old, new = (vm.name.lower() if vm and _is_here(vm) else None for vm in (before, after))
         if old == new:
@@ -307,10 +336,17 @@ def _with(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
 
 def _taken(name: str, claim: _Claim) -> VmConflictError:
     what, node = f"there is a virtual machine {name} already", claim.node.name
+    if claim.state == "missing":
+        return VmConflictError(
+            what,
+            why=f"{node} has lost its record, but it can be recovered",
+            remedy=f"choose another name, or free this one: novacron vm recover {name} --forget",
+        )
     if claim.state != "silent":
         return VmConflictError(what, why=f"{node} has it", remedy="choose another name")
     return VmConflictError(
         what,
         why=f"{node} has it, and does not answer",
-        remedy=f"choose another name, or free this one: novacron vm release-name {name}",
+        remedy=f"choose another name, see `novacron vm show {name}` for how to bring it back, or free "
+        f"the name: novacron vm release-name {name}",
     )

@@ -1,0 +1,101 @@
+"""A create does no more work in a full cluster than in an empty one: counted in lines of code that run."""
+
+import sys
+from collections import Counter
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.failover import engine, service
+from novacron.orchestration.hosts import neighbours, reports
+from novacron.orchestration.hosts.names import VM_NAMES
+from tests.cluster.state.nodes import state_nodes
+from tests.orchestration.hosts import Host, until
+from tests.orchestration.test_names import put
+from tests.orchestration.test_scheduler import made
+from tests.orchestration.twins import Switchboard
+
+VMS_PER_NODE = 80
+COUNTED = tuple(
+    f"novacron/{part}/"
+    for part in ("orchestration", "placement", "cluster/collections", "cluster/state/gossip")
+)
+
+
+def state_of(node):
+    async def started():
+        return node.service
+
+    async def store():
+        return node.service.store
+
+    return SimpleNamespace(service=started, wait_started=started, store=store, is_standalone=False)
+
+
+async def lines_of_a_create(here, other, name):
+    """How often each line runs on both nodes until the other one has the VM's report and record."""
+    counts = Counter()
+
+    def count(frame, event, argument):
+        counts[frame.f_code.co_filename, frame.f_lineno] += 1
+        return count
+
+    def enter(frame, event, argument):
+        return count if any(part in frame.f_code.co_filename for part in COUNTED) else None
+
+    def is_known():
+        [one] = other.swarm.neighbours.known()
+        return (one.machines.get(id) or {}).get("state") == "stopped" and id in catalog
+
+    catalog, tracer = other.swarm.catalog.view(), sys.gettrace()
+    sys.settrace(enter)
+    try:
+        id = (await made(here, name, start=False))["vm"]["id"]
+        await trio.sleep(2 * reports.GATHER)
+        while not is_known():
+            await trio.sleep(1)
+    finally:
+        sys.settrace(tracer)
+    return counts
+
+
+@pytest.mark.slow
+async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monkeypatch):
+    # What runs by the clock is no cost of a create.
+    monkeypatch.setattr(engine, "TEND_ALL_SECONDS", 3600)
+    monkeypatch.setattr(reports, "EVERY", 3600)
+    monkeypatch.setattr(service, "why_not", lambda _: "")
+    board = Switchboard()
+    async with state_nodes(tmp_path, 2, voters=1) as nodes, AsyncExitStack() as stack:
+        both = []
+        for node in nodes:
+            await node.service.in_cluster.wait()
+            host = Host(new_data_directory().root)
+            host.peers, host.state = board.node(node.id), state_of(node)
+            both.append(await stack.enter_async_context(host.running()))
+        here, other = both
+        nursery = await stack.enter_async_context(trio.open_nursery())
+        stack.callback(nursery.cancel_scope.cancel)
+        for parts, node in zip(both, nodes, strict=True):
+            nursery.start_soon(parts.swarm.gossip)
+            nursery.start_soon(parts.swarm.share_names)
+            nursery.start_soon(parts.swarm.cluster_images.run, state_of(node))
+        await other.admission.cordon("")
+        await until(lambda: here.fence.engine and here.fence.engine.holds(), "a lease")
+        await made(here, "first", start=False)
+        empty = await lines_of_a_create(here, other, "in-empty")
+
+        for number in range(2 * VMS_PER_NODE):
+            await put(both[number % 2], f"vm-{number}")
+        views = [node.service.collections.view(one) for node in nodes for one in (VMS, VM_NAMES)]
+        await until(lambda: all(len(view) == 2 * VMS_PER_NODE + 2 for view in views), "all records")
+        await lines_of_a_create(here, other, "catches-up")
+        # The least of two: on a busy machine the heartbeats of one create may add up to as much.
+        full = await lines_of_a_create(here, other, "in-full")
+        full &= await lines_of_a_create(here, other, "in-full-2")
+    assert len(here.inventory.machines) == VMS_PER_NODE + 5
+    assert any(file == neighbours.__file__ for file, _ in full)
+    assert {line: more for line, more in (full - empty).items() if more >= VMS_PER_NODE * 0.8} == {}
