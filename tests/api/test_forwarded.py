@@ -13,6 +13,7 @@ import trio
 import trio.testing
 
 from novacron.api.forwarded import ForwardedCalls
+from novacron.api.operations.answers.cluster import ReleasedName
 from novacron.api.operations.caller import Caller
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
@@ -262,6 +263,18 @@ async def test_a_removal_that_a_peer_forwards_frees_no_vote(pair: Pair) -> None:
     assert pair.a.network is not None
     assert pair.a.state is not None
     assert (pair.a.network.forgotten, pair.a.state.confirmed_removal) == (["b"], "")
+
+
+async def test_only_a_silent_nodes_name_is_released(pair: Pair) -> None:
+    async with calling(pair.a, Role.OPERATOR) as client:
+        await client.get("/api/v1/cluster/vms")
+        assert (await client.delete("/api/v1/cluster/vm-names/web")).status_code == 409
+        assert (await client.delete("/api/v1/cluster/vm-names/db")).status_code == 404
+        pair.board.broken = True
+        released = ReleasedName.model_validate(
+            (await client.delete("/api/v1/cluster/vm-names/web")).json()
+        )
+    assert [vm.node for vm in released.vms] == ["b"]
 
 
 async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair) -> None:

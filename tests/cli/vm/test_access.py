@@ -202,6 +202,9 @@ def test_ssh_is_run_with_the_node_as_its_way(
     )
     ssh.chmod(0o755)
     rest.by_path[f"{VMS}/web"] = (200, vm_view())
+    rest.by_path[f"{VMS}/web%40node-b"] = (200, vm_view())
+    rest.by_path[f"{VMS}/node-b"] = (404, {"detail": "there is no virtual machine node-b"})
+    rest.by_path["/api/v1/nodes"] = (200, {"nodes": [{"name": "node-b"}]})
     rest.streams[f"{VMS}/{VM}/port/22"] = lambda peer: (
         peer.send(peer.file().upper()),
         peer.close(),
@@ -210,6 +213,7 @@ def test_ssh_is_run_with_the_node_as_its_way(
     for line, shown in (
         (["web"], "debian novacron-ID web"),
         (["ann@web", "-N"], "ann novacron-ID web -N"),
+        (["web@node-b"], "debian novacron-ID web"),
         (["web", "--user", "root", "uname", "--all"], "root novacron-ID web uname --all"),
     ):
         command = [*COMMAND, "vm", "ssh", *at(node), *line]
