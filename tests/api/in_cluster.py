@@ -136,7 +136,7 @@ class LearningStandIn:
 class StrandedStandIn:
     """No VM has lost its node, but any may be recovered."""
 
-    async def find(self, reference: str, node: str) -> None:
+    async def find(self, reference: str, node: str, *, live_first: bool = True) -> None:
         return None
 
     async def view(self, id: str) -> None:

@@ -21,6 +21,7 @@ from novacron.orchestration.hosts.calls import CALL
 from novacron.security import Principal, Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node, running
+from tests.api.in_cluster import StrandedStandIn
 from tests.api.stand_ins import TASK_ID, OrchestrationStandIn
 from tests.api.test_component import serving
 from tests.api.test_streams import opened, refusal
@@ -316,3 +317,25 @@ async def test_the_trash_of_another_node_is_listed_restored_and_purged(pair: Pai
     for action in ("trash.restore", "trash.purge"):
         outcomes = [record["outcome"] for record in pair.on_record(pair.b, action)]
         assert outcomes == ["started", "success"]
+
+
+async def test_a_vm_is_shown_from_the_catalog_while_its_dead_nodes_session_lingers(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Stranded(StrandedStandIn):
+        async def find(self, reference: str, node: str, *, live_first: bool = True) -> Any:
+            return None if live_first else "its-id"
+
+        async def view(self, id: str) -> Any:
+            return {"id": id, "state": "unknown"}
+
+    async def hang(*arguments: Any, **options: Any) -> None:
+        await trio.sleep_forever()
+
+    orchestration = pair.a.orchestration
+    assert orchestration is not None
+    monkeypatch.setattr("novacron.api.rest.router.READ_PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr(orchestration.failover, "stranded", Stranded())
+    monkeypatch.setattr(orchestration.forwarder, "ask", hang)
+    async with calling(pair.a, Role.VIEWER) as client:
+        assert (await client.get("/api/v1/vms/web")).json() == {"id": "its-id", "state": "unknown"}

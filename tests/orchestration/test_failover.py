@@ -19,6 +19,7 @@ from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
 from novacron.cluster.state.etcd.member import Member
 from novacron.orchestration.failover.engine import DESCRIPTION
 from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.vms.locks import locked_volume
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from tests.orchestration.hosts import Host, create, disk_path, state, until
@@ -135,6 +136,7 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         await until(lambda: any(node.runs() for node in others), "a start on another node")
         [second] = [node for node in others if node.runs()]
         assert state(second.parts, "web")["taken_from"] == "a"
+        assert await locked_volume(second.parts.pools, second.parts.inventory.machine("web"))
         await until(lambda: holder.process("db"), "a start from the replica")
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
         [promoted, *_] = holder.parts.inventory.machine(db.id).disks

@@ -6,6 +6,8 @@ import json
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
+import trio
+
 from novacron.api.errors import MethodError, PolicyError, RouteNotFoundError
 from novacron.api.operations import Operation, table
 from novacron.api.operations.caller import Caller
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
     from novacron.api.operations import requests
 
 PREFIX = "/api/v1"
+READ_PATIENCE_SECONDS = 4.0
+"""How long a VM's node may take before the VM is shown as the cluster has it on record."""
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
@@ -130,14 +134,17 @@ class Router:
             return operation.handler
         forwarder = orchestration.forwarder
         stranded, vm = orchestration.failover.stranded, getattr(request, "vm", "")
+
+        def from_catalog(id: str) -> Handler:
+            if operation.name != "vm.read":
+                raise stranded.refusal(id)
+            by_id = request.model_copy(update={"vm": id})
+            return lambda caller, request: operation.handler(caller, by_id)
+
         # Only such a call can be about a VM whose node is down; others must not pay for the search.
         doubtful = vm and (node or not orchestration.machines.has(vm))
         if doubtful and (id := await stranded.find(vm, node)):
-            if operation.name != "vm.read":
-                raise stranded.refusal(id)
-            return lambda caller, request: operation.handler(
-                caller, request.model_copy(update={"vm": id})
-            )
+            return from_catalog(id)
         owner = await forwarder.owner(request, caller.principal, node)
         if owner is None:
             caller.here = bool(node)
@@ -149,7 +156,14 @@ class Router:
                 owner, operation.name, request, caller.principal, lasts=lasts
             )
 
-        return ask
+        async def read(caller: Caller, request: Any) -> JsonObject:
+            # The session of a host that has lost power lingers.
+            with trio.move_on_after(READ_PATIENCE_SECONDS):
+                return await ask(caller, request)
+            id = await stranded.find(vm, node, live_first=False)
+            return await (from_catalog(id) if id else ask)(caller, request)
+
+        return read if operation.name == "vm.read" else ask
 
     async def _describe(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """This interface as an OpenAPI 3.1 document."""

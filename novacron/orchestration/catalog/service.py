@@ -116,6 +116,9 @@ class Catalog:
         assert self.collections is not None
         await self.collections.synchronized.wait()
 
+    def is_synchronized(self) -> bool:
+        return self.collections is not None and self.collections.synchronized.is_set()
+
     def is_removed(self, node: str) -> bool:
         """Whether the node with this id is gone for good by an operator's word. That another host has taken
         its name does not prove that it is off."""
@@ -230,8 +233,10 @@ class Catalog:
         latest = self._latest.get(id)
         if latest is None or id not in self._inventory.machines:
             return old
-        if old is not None and old.node != self._own.id and old.generation >= latest.generation:
-            return old
+        if old is not None and old.node != self._own.id:
+            undecided = old.generation == latest.generation and not old.missing
+            if undecided or old.generation > latest.generation:
+                return old
         new = latest.for_shared_state()
         return old if new.says_the_same(old) else new
 
@@ -342,7 +347,10 @@ class Catalog:
         departed = self._latest.get(id)
         record = departed or (known if known and known.node == self._own.id else None)
         pool = record.spec["pool"] if record else self.pool_records.pool_of(id)
-        has_disks, newer = await self._look_in_pool(id, pool) if pool else (False, None)
+        handed_over = record is not None and record.destination is not None
+        has_disks, newer = (
+            await self._look_in_pool(id, pool, handed_over=handed_over) if pool else (False, None)
+        )
         if id in self._inventory.machines:
             return
         self._latest.pop(id, None)
@@ -354,10 +362,11 @@ class Catalog:
         if newer is not None and newer.generation > record.generation:
             successor = newer.for_shared_state()
         elif record.destination and record.destination[0] != self._own.id:
-            # Until the destination publishes it, which an older release never does.
+            # Until the destination publishes it, which an older release never does. That also drops
+            # the generation, so this record must not outrank the VM's next node.
             node, name = record.destination
             moved = {"node": node, "node_name": name, "spec": record.spec | {"move": None}}
-            successor = record.model_copy(update=moved).for_shared_state()
+            successor = record.model_copy(update=moved | {"generation": 0}).for_shared_state()
         elif has_disks or (departed is None and record.holder):
             successor = record.model_copy(update={"missing": True}).for_shared_state()
 
@@ -374,7 +383,9 @@ class Catalog:
         else:
             self._publish(id, change)
 
-    async def _look_in_pool(self, id: str, pool: str) -> tuple[bool, VmRecord | None]:
+    async def _look_in_pool(
+        self, id: str, pool: str, *, handed_over: bool
+    ) -> tuple[bool, VmRecord | None]:
         """Whether the VM's disks are there, and the newest record if another node wrote it. Removes the
         files that say nothing any more."""
         if all(one.name != pool for one in self._pools.all()):
@@ -387,7 +398,7 @@ class Catalog:
         async with self._pool_locks[id]:
             found = await self.pool_records.read(id, pool) if has_disks else []
             newer = found[-1] if found and found[-1].node != self._own.id else None
-            if id not in self._inventory.machines and (newer or not has_disks):
+            if id not in self._inventory.machines and (newer or handed_over or not has_disks):
                 await self.pool_records.remove(id, pool, of_all_nodes=not has_disks)
         return has_disks, newer
 

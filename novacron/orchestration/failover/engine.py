@@ -409,9 +409,9 @@ class Failover:
 
     # --- Machines of others --------------------------------------------------------------------------
 
-    def owner_of(self, id: str) -> str | None:
-        """The id of the other node that owned the VM at the last survey; empty: any may take it."""
-        return self._others[id].node if id in self._others else None
+    async def current_owners(self) -> dict[str, str]:
+        """The id of the node that owns each fail-over VM; empty: any may take it. Raises StateError."""
+        return {id: owner.node for id, owner in (await self._owners.all()).items()}
 
     def other_owners(self) -> set[str]:
         """Ids of the other nodes that own a fail-over VM."""

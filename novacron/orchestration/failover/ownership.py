@@ -80,8 +80,7 @@ class Ownership:
         if vm is None or _is_migrating(vm):
             return
         if starting and vm.replicate_seconds and self._catalog.expects_state():
-            with trio.move_on_at(self._state_deadline):
-                await self._catalog.wait_synchronized()
+            await self._check_replica_unused(vm)
         try:
             node_name = await self.successor(id)
         except VmError:
@@ -96,6 +95,21 @@ class Ownership:
                 remedy=f"this node forgets it once it reaches {node_name}. If that is gone for good: "
                 f"novacron vm recover {vm.name} --on NODE",
             )
+
+    async def _check_replica_unused(self, vm: Vm) -> None:
+        """No shared pool tells of its recovery, so without a quorum the peers are asked."""
+        with trio.move_on_at(self._state_deadline):
+            await self._catalog.wait_synchronized()
+        if self._catalog.is_synchronized() or vm.id in self._marked():
+            return
+        for one in await self._neighbours.look():
+            listed = one.machines.get(vm.id) if one.state == "answers" else None
+            if listed and listed.get("taken_from") == self._neighbours.own.name:
+                raise VmConflictError(
+                    f"{vm.name} is no longer on this node",
+                    why=f"it was recovered on {one.node.name} from its replica",
+                    remedy="this node moves its copy to the trash once it reaches a quorum",
+                )
 
     async def successor(self, id: str) -> str:
         """The name of the node that a VM of this node has gone to; else empty. Raises VmError."""

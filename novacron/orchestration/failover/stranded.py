@@ -4,20 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
+import trio
+
+from novacron.cluster.state.errors import StateError
 from novacron.component import JsonObject
 from novacron.orchestration.catalog.records import VmRecord
 from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.forecast import Forecast, Outcome
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA
-from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours, is_meant
+from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbour, Neighbours, is_meant
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.references import find
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.views import details, summary
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
+
+LEASE_RUNS: Final = (
+    "it fails over 12 seconds after a failure of its node, or ten minutes after a clean stop"
+)
 
 
 class StrandedVms:
@@ -66,7 +74,7 @@ class StrandedVms:
 
     async def find(self, reference: str, node: str = "", *, live_first: bool = True) -> str | None:
         """The id of the stranded VM that *reference* means, on the *node* with this name or id if one is given.
-        With *live_first*, none if it may also mean a VM of a node that answers.
+        With *live_first*, none if it may also mean a VM of a node that answers or has a session.
 
         Raises VmInvalidError: it may be several.
         """
@@ -81,7 +89,7 @@ class StrandedVms:
 
         seen = self._peers.sees()
         in_touch = [one for one in self._neighbours.known() if one.node.id in seen]
-        if not matching(self._records(in_touch)):
+        if not matching(self._records(in_touch) if live_first else self._catalog.view()):
             return None
         neighbours = await self._neighbours.look()
         found = matching(self._records(neighbours, by_session=live_first))
@@ -102,7 +110,7 @@ class StrandedVms:
         """The id of any VM of the cluster, a stranded one first. Raises VmNotFoundError, VmInvalidError."""
         if "@" in reference:
             name, _, node = reference.rpartition("@")
-            if id := await self.find(name, node):
+            if id := await self.find(name, node, live_first=False):
                 return id
         elif id := await self.find(reference, live_first=False):
             return id
@@ -126,9 +134,9 @@ class StrandedVms:
         for id, record in records.items():
             with suppress(VmError):
                 listed[id] = self._summary(record)
-        waits = {
-            id: self._why_not_taken(id, records[id]) for id in listed if records[id].fails_over
-        }
+        protected = [id for id in listed if records[id].fails_over]
+        owners = await self._owners() if protected else None
+        waits = {id: self._why_not_taken(id, records[id], owners) for id in protected}
         outcomes: Mapping[str, Outcome] = {}
         if free := [id for id, why in waits.items() if not why and not records[id].obstacle]:
             nodes: Collection[str] = {records[id].node for id in free}
@@ -144,6 +152,8 @@ class StrandedVms:
                 waiting = f"it cannot fail over: {outcome.why}"
                 if outcome.why == STOPPED_REPLICA:
                     waiting = f"{outcome.why}; {self._remedy(record)}"
+            elif waits.get(id) == LEASE_RUNS:
+                waiting = LEASE_RUNS
             else:
                 waiting = f"{waits.get(id, 'it has no fail-over')}; {self._remedy(record)}"
             vm["why"] = f"{record.node_name} {self._node_state(record)}; {waiting}"
@@ -174,22 +184,30 @@ class StrandedVms:
             "replica": replica,
         }
 
-    def _why_not_taken(self, id: str, record: VmRecord) -> str:
+    async def _owners(self) -> dict[str, str] | None:
+        """None: there is no quorum."""
+        engine = self._fence.engine
+        if engine is not None and engine.holds():
+            with trio.move_on_after(2 * PATIENCE), suppress(StateError):
+                return await engine.current_owners()
+        return None
+
+    def _why_not_taken(self, id: str, record: VmRecord, owners: Mapping[str, str] | None) -> str:
         """Why no node even tries to take a VM with fail-over; empty: they do."""
         engine = self._fence.engine
-        if self._catalog.is_removed(record.node) and not (engine and engine.owner_of(id)):
-            return ""
         if engine is not None and (why := engine.why_not()):
             return f"fail-over is off: {why}"
-        if engine is None or not engine.holds():
+        if engine is None or owners is None:
             return "it cannot fail over without a quorum"
-        owner = engine.owner_of(id)
+        owner = owners.get(id)
+        if owner is None and self._catalog.is_removed(record.node):
+            return ""
         if owner is None:
             return "its fail-over was suspended, as it is during a task"
         if owner in engine.lookout.doubtful():
             return "too many nodes fell silent at once for a fail-over"
         if owner and owner not in engine.lookout.lost():
-            return "it fails over when its node's lease ends, ten minutes after a clean stop"
+            return LEASE_RUNS
         return ""
 
     def _remedy(self, record: VmRecord) -> str:

@@ -186,7 +186,12 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         result = await b.recover("db", node_is_off=True)
         assert result["copied_at"]
         assert "no snapshots" in result["warning"]
+        a.has_quorum = False
         await a.boot()
+        a.failover._ownership._state_deadline = 0.0
+        with pytest.raises(VmConflictError, match="recovered on b from its replica"):
+            await a.parts.fence.confirm_owner(db.id, starting=True)
+        a.has_quorum = True
         await until(lambda: not a.parts.inventory.machines, "giving it up")
         assert a.parts.trash_store.entries()
         assert (await a.knows(db)).node == "b"
