@@ -10,6 +10,7 @@ from tests.api.stand_ins import IdentityStandIn
 
 
 class StateStandIn:
+    uses_external_etcd = False
     available = True
     is_standalone = True
     confirmed_removal = ""

@@ -39,6 +39,7 @@ async def call(client: httpx.AsyncClient, row: Operation) -> httpx.Response:
     path = row.path.format(
         vm="web",
         replica="db",
+        name="web",
         entry="3f2a9c1e",
         image="debian-12",
         pool="local",
