@@ -1,39 +1,206 @@
-"""A cluster of the last code without a shared state is upgraded node by node, while its machines write."""
+"""Clusters of earlier releases are upgraded node by node, while their VMs write."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
+import hashlib
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from novacron.cluster.collections.collection import Collection, T
+from novacron.cluster.members import MEMBERS
+from novacron.data_directory import DataDirectory
+from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES, POOLS
+from novacron.security.pki import join_tokens
+from tests.integration.joining_nodes import Machine
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
+from tests.trials.releases import runnable_release
 from tests.trials.site import Host, Site, boot, open_site
 
-pytestmark = [needs_lab, soak_only, pytest.mark.slow]
+pytestmark = [needs_lab, pytest.mark.slow]
 
-BEFORE = "79f74ad0ec0044fd5ca9bb31c61535b24bd64a77"
+RELEASE = "ca96932b"
+WITHOUT_SHARED_STATE = "79f74ad0ec0044fd5ca9bb31c61535b24bd64a77"
 
-
-@pytest.fixture
-def older(repository: Path, tmp_path: Path) -> Path:
-    """That commit, built; it needs a clone with its history."""
-    tree = subprocess.check_output(["git", "archive", BEFORE], cwd=repository)
-    subprocess.run(["tar", "-x"], input=tree, cwd=tmp_path, check=True)
-    build = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
-    subprocess.run(build, cwd=tmp_path, check=True)
-    subprocess.run([sys.executable, "-m", "compileall", "-q", "novacron"], cwd=tmp_path, check=True)
-    return tmp_path
+PROTECTED = ("--on-node-loss", "restart")
 
 
 def upgrade(site: Site, host: Host) -> None:
-    assert host.process.stop() == 0
+    host.stop()
     site.until_counting(site.hosts)
     host.release = None
     boot([host])
-    site.until_whole()
+
+
+def vms_of(site: Site) -> dict[str, dict[str, Any]]:
+    """Each node's own VMs, by NAME@NODE."""
+    return {
+        f"{name}@{host.name}": host.ask(f"vms/{vm['id']}")
+        for host in site.hosts
+        for name, vm in host.machines().items()
+    }
+
+
+def processes(site: Site) -> dict[str, int | None]:
+    return {name: vm["pid"] for name, vm in vms_of(site).items()}
+
+
+def wait_until_settled(site: Site) -> None:
+    """All nodes vote and see each other, and every guest counts and is as protected as it should be."""
+    site.until_voting(3)
+
+    def settled() -> bool:
+        nodes = [node for host in site.hosts for node in host.ask("cluster/nodes")["nodes"]]
+        vms = vms_of(site).values()
+        return all(node["status"] == "up" for node in nodes) and not any(
+            vm.get("exposed") for vm in vms
+        )
+
+    site.until(settled, "all nodes to be up, and the VMs protected", every=1.0)
+    site.until_counting(site.hosts)
+
+
+def upgrade_without_disturbance(site: Site, host: Host) -> None:
+    before = processes(site)
+    upgrade(site, host)
+    wait_until_settled(site)
+    assert processes(site) == before, "a guest restarted or failed over"
+    listed = {host.name: host.ask("cluster/vms") for host in site.hosts}
+    for answer in listed.values():
+        assert len(answer["vms"]) + len(answer["elsewhere"]) == len(before), listed
+
+
+def migrate(site: Site, through: Host, name: str, to: Host) -> None:
+    through.run("vm", "migrate", name, "--to", to.name)
+    site.until_counting([to], [name])
+
+
+def records(host: Host, collection: Collection[T]) -> dict[str, T]:
+    """The collection as it has arrived in the node's copy of the shared state."""
+    path = DataDirectory(host.data).state / "collections.db"
+    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as copy:
+        rows = copy.execute("SELECT key, value FROM record").fetchall()
+    return {
+        key.removeprefix(collection.prefix): collection.decode(value)
+        for key, value in rows
+        if key.startswith(collection.prefix)
+    }
+
+
+def wait_for_records(
+    site: Site, collection: Collection[T], summary: Callable[[dict[str, T]], object], wanted: object
+) -> None:
+    def found() -> list[object]:
+        return [summary(records(host, collection)) for host in site.hosts]
+
+    try:
+        site.until(lambda: found() == [wanted] * 3, f"the collection {collection.name}")
+    except AssertionError as error:
+        error.add_note(f"wanted {wanted}, found {found()}")
+        raise
+
+
+def join(newcomer: Machine, through: Host, token: str, *, fails: int = 0) -> None:
+    with through.namespace.entered():
+        newcomer.run("join", through.rest, "--token", token, fails=fails)
+
+
+def check_images(site: Site) -> None:
+    held = [(host, image) for host in site.hosts for image in host.ask("images")["images"]]
+    wait_for_records(
+        site,
+        IMAGES,
+        lambda found: {
+            (node, id, sha256)
+            for sha256, content in found.items()
+            for id, file in content.files.items()
+            for node in file.nodes
+        },
+        {(host.id, image["id"], image["sha256"]) for host, image in held},
+    )
+    vms = set(vms_of(site))
+    wait_for_records(site, IMAGE_NAMES, set, {"counter", "data"})
+    wait_for_records(
+        site,
+        IMAGE_USES,
+        lambda found: {f"{use.user}@{use.node_name}" for use in found.values()} & vms,
+        vms,
+    )
+    wait_for_records(
+        site,
+        POOLS,
+        lambda found: {
+            node: {pool.name: pool.shared for pool in one.pools} for node, one in found.items()
+        },
+        {host.id: {"local": False, "team": True} for host in site.hosts},
+    )
+
+
+def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_records(
+    tmp_path: Path,
+) -> None:
+    release = runnable_release(RELEASE)
+    with open_site(3) as site:
+        a, b, c = site.hosts
+        for host in site.hosts:
+            host.release = release
+        site.form()
+        a.run("image", "import", str(site.image), "--kind", "disk", "--pool", "team")
+        contents = {}
+        for host in (b, c):
+            file = site.image.with_name(f"{host.name}.raw")
+            file.write_bytes(host.name.encode().ljust(2**20, b"\0"))
+            host.run("image", "import", str(file), "--kind", "disk", "--name", "data")
+            contents[host.name] = host.ask("images/data")["sha256"]
+        unused_token = a.token("--ttl", "2h")
+        join(stolen := Machine(tmp_path, "stolen"), a, used_token := a.token())
+        [revoked_serial] = a.json("certificate", "revoke", stolen.id)["revoked"]
+        site.until_voting(3)
+        site.create(a, "db", "--on", a.name, "--pool", "team", *PROTECTED)
+        site.create(b, "mail", "--on", b.name, "--replicate", "1m", *PROTECTED)
+        site.create(c, "web", "--on", c.name)
+        a.run("vm", "create", "web", "--on", a.name, "--image", "counter", "--no-start")
+        wait_until_settled(site)
+        created = {name: vm["id"] for name, vm in vms_of(site).items()}
+
+        upgrade_without_disturbance(site, b)
+        assert {event["node"] for event in b.ask("cluster/events")["events"]} == {
+            host.name for host in site.hosts
+        }
+        missing = b.ask("cluster/audit")["missing_nodes"]
+        assert {one["name"]: one["reason"] for one in missing} == {a.name: "older", c.name: "older"}
+        site.create(b, "on-old", "--on", c.name)
+        site.create(c, "on-new", "--on", b.name)
+        migrate(site, c, "db", b)
+        migrate(site, b, "on-new", c)
+
+        upgrade_without_disturbance(site, a)
+        migrate(site, a, "db", c)
+        migrate(site, a, "on-old", a)
+        upgrade_without_disturbance(site, c)
+
+        vms = vms_of(site)
+        assert {vm["id"] for vm in vms.values()} == {*created.values(), *site.machines.values()}
+        assert not any(vm.get("taken_from") for vm in vms.values())
+        wait_for_records(
+            site,
+            MEMBERS,
+            lambda found: {id: (one.name, one.address) for id, one in found.items()},
+            {host.id: (host.name, host.peer) for host in site.hosts},
+        )
+        check_images(site)
+        for host in (a, c):
+            assert b.json("vm", "show", f"web@{host.name}")["id"] == created[f"web@{host.name}"]
+        for node, sha256 in contents.items():
+            assert a.json("image", "show", f"data@{node}")["sha256"] == sha256
+        assert len(set(contents.values())) == 2
+        logged = c.json("audit", "show", "--cluster", "--action", "certificate.revoke")["records"]
+        assert {record["node"] for record in logged} == {a.name}
 
 
 def move(site: Site, name: str, to: Host) -> None:
@@ -42,7 +209,9 @@ def move(site: Site, name: str, to: Host) -> None:
     assert site.places()[name] is to
 
 
-def test_machines_move_both_ways_between_releases_and_run_through_the_upgrade(older: Path) -> None:
+@soak_only
+def test_a_cluster_without_a_shared_state_upgrades_and_migrates_both_ways() -> None:
+    older = runnable_release(WITHOUT_SHARED_STATE)
     with open_site(3) as site:
         first, second, third = site.hosts
         for host in site.hosts:
@@ -54,6 +223,7 @@ def test_machines_move_both_ways_between_releases_and_run_through_the_upgrade(ol
         site.until_whole()
 
         upgrade(site, second)
+        site.until_whole()
         site.until(lambda: second.run("nodes").count("older") >= 2, "the older nodes to be known")
         site.create(second, "new")
         site.until_whole()
@@ -62,8 +232,10 @@ def test_machines_move_both_ways_between_releases_and_run_through_the_upgrade(ol
             move(site, name, home)
 
         upgrade(site, first)
+        site.until_whole()
         move(site, "new", third)
         upgrade(site, third)
+        site.until_whole()
         site.until_voting(3)
         for name, host in site.places().items():
             move(site, name, site.without([host])[-1])
