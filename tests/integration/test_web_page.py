@@ -218,10 +218,9 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     for section, text in (("Events", "node-b vm shop"), ("Audit log", "node-b vm.delete success")):
         visit(browser, section)
         browser.see(text, "tbody")
-        browser.see("node-a", "tbody")
         look(browser, f"cluster-{section.split()[0].lower()}")
-        show_only(browser, two)
-        browser.wait(f"{NODE_CELLS}.length > 0 && {NODE_CELLS}.every((name) => name === 'node-b')")
+        show_only(browser, one)
+        browser.wait(f"{NODE_CELLS}.length > 0 && {NODE_CELLS}.every((name) => name === 'node-a')")
     visit(browser, "Alerts")
     browser.see("AlwaysOn node-b firing warning", "tbody")
     browser.see(MARKUP, "tbody")

@@ -14,6 +14,7 @@ import pytest
 from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.members import MEMBERS
 from novacron.data_directory import DataDirectory
+from novacron.orchestration.hosts.names import VM_NAMES
 from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES, POOLS
 from novacron.security.pki import join_tokens
 from tests.integration.joining_nodes import Machine
@@ -110,6 +111,18 @@ def join(newcomer: Machine, through: Host, token: str, *, fails: int = 0) -> Non
         newcomer.run("join", through.rest, "--token", token, fails=fails)
 
 
+def check_vms(site: Site) -> None:
+    vms = {(host.id, name, vm["id"]) for host in site.hosts for name, vm in host.machines().items()}
+    wait_for_records(
+        site,
+        VM_NAMES,
+        lambda found: {
+            (holder.node, name, id) for name, one in found.items() for id, holder in one.vms.items()
+        },
+        vms,
+    )
+
+
 def check_images(site: Site) -> None:
     held = [(host, image) for host in site.hosts for image in host.ask("images")["images"]]
     wait_for_records(
@@ -193,6 +206,7 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
             lambda found: {id: (one.name, one.address) for id, one in found.items()},
             {host.id: (host.name, host.peer) for host in site.hosts},
         )
+        check_vms(site)
         check_images(site)
         for host in (a, c):
             assert b.json("vm", "show", f"web@{host.name}")["id"] == created[f"web@{host.name}"]

@@ -9,7 +9,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.files import send_bytes
-from novacron.orchestration.migration.messages import OFFER, WITHDRAW, MigrationRef
+from novacron.orchestration.migration.messages import FOUND, OFFER, WITHDRAW, FoundRequest, MigrationRef
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.pools.sharing import PoolSharing
@@ -37,6 +37,8 @@ class SharedStorage:
         self._pools = pools
         self._peers = peers
         self._sharing = sharing
+        self.probing: set[str] = set()
+        """Migration ids of stand-in VMs. Their destination discards its file unless they count as under way."""
 
     async def describe(self, offer: Offer, node: Node) -> Offer:
         """*offer* with the pools that *node* is proven to share.
@@ -87,13 +89,17 @@ class SharedStorage:
         as_shared = offer.model_copy(update={"shared": (pool.name,), "dry_run": True})
         # It asks for no file of a pool that it lists as shared.
         listed_there = (await OFFER.call(self._peers, node.id, as_shared)).files == ()
+        self.probing.add(offer.move)
         try:
             await OFFER.call(self._peers, node.id, offer)
             await send_bytes(self._peers, node.id, offer.move, file, content)
             # Creating a file in that directory drops what an NFS client has cached of it.
             async with probes.placed(self._pools, pool):
                 same = await transfer.is_staged(self._pools, pool, name)
+            # Raises if the node has discarded the file meanwhile: its absence would prove nothing.
+            await FOUND.call(self._peers, node.id, FoundRequest(move=offer.move, read=-1))
         finally:
+            self.probing.discard(offer.move)
             with (
                 trio.move_on_after(WITHDRAW_TIMEOUT_SECONDS, shield=True),
                 contextlib.suppress(NovaCronError),  # It gives up by itself as well.

@@ -273,7 +273,8 @@ class MigrationSource:
                 remedy="look at its disk; where no VM there uses the image, delete it there "
                 "and import it again",
             )
-        return LeavingResponse(under_way=request.move in self._moves)
+        under_way = request.move in self._moves or request.move in self._storage.probing
+        return LeavingResponse(under_way=under_way)
 
     async def _migrate(self, task: TaskContext, arguments: Migrate) -> None:
         move = new_id()

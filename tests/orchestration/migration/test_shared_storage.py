@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from novacron.orchestration.migration import messages
+from novacron.orchestration.migration import destination, messages
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, RemoveDisk, StopVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
@@ -94,7 +94,18 @@ async def test_a_disk_that_is_removed_during_the_check_does_not_refuse_the_migra
         assert [disk.name for disk in b.inventory.machine("web").disks] == ["root"]
 
 
-async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared(hosts, tmp_path):
+async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared(
+    hosts, tmp_path, monkeypatch
+):
+    is_staged, calls = transfer.is_staged, []
+
+    async def after_the_destination_has_asked(*arguments):
+        await until(lambda: calls.count(("vm.leaving", "answer")) >= 2)
+        return await is_staged(*arguments)
+
+    hosts[0].peers.board.passing = lambda *place: calls.append(place)
+    monkeypatch.setattr(destination, "POLL_INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr(transfer, "is_staged", after_the_destination_has_asked)
     mount(hosts[0], "team", tmp_path, declared=True)
     mount(hosts[1], "team", tmp_path, declared=False)
     async with hosts[0].running() as a, hosts[1].running():
