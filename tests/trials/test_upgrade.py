@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
@@ -11,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from novacron.cluster.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCATIONS
 from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.members import MEMBERS
 from novacron.data_directory import DataDirectory
@@ -215,6 +215,26 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
         assert len(set(contents.values())) == 2
         logged = c.json("audit", "show", "--cluster", "--action", "certificate.revoke")["records"]
         assert {record["node"] for record in logged} == {a.name}
+
+        wait_for_records(site, REVOCATIONS, set, {revoked_serial})
+        wait_for_records(
+            site,
+            CERTIFICATES,
+            lambda found: {one.node_id: one.revoked is not None for one in found.values()},
+            {host.id: False for host in site.hosts} | {stolen.id: True},
+        )
+        unused_id = join_tokens.parse(unused_token).id
+        wait_for_records(
+            site,
+            JOIN_TOKENS,
+            lambda found: [id for id, token in found.items() if token.used is None],
+            [unused_id],
+        )
+        # Under the release, only the first node could admit anybody.
+        site.until(lambda: c.name in c.ask("cluster")["authority"]["holders"], "the CA key")
+        newcomer = Machine(tmp_path, "newcomer")
+        join(newcomer, c, used_token, fails=1)
+        join(newcomer, c, unused_token)
 
 
 def move(site: Site, name: str, to: Host) -> None:

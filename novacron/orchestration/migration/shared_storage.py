@@ -9,7 +9,13 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.files import send_bytes
-from novacron.orchestration.migration.messages import FOUND, OFFER, WITHDRAW, FoundRequest, MigrationRef
+from novacron.orchestration.migration.messages import (
+    FOUND,
+    OFFER,
+    WITHDRAW,
+    FoundRequest,
+    MigrationRef,
+)
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.pools.sharing import PoolSharing
