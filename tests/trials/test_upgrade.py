@@ -14,12 +14,14 @@ from novacron.cluster.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCA
 from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.members import MEMBERS
 from novacron.data_directory import DataDirectory
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.names import VM_NAMES
-from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES, POOLS
+from novacron.orchestration.images.records import IMAGE_USES, IMAGES, POOLS
 from novacron.security.pki import join_tokens
 from tests.integration.joining_nodes import Machine
 from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
+from tests.sampling import EVERY, soak_only
+from tests.trials.faults import power_cut
 from tests.trials.releases import runnable_release
 from tests.trials.site import Host, Site, boot, open_site
 
@@ -114,6 +116,9 @@ def join(newcomer: Machine, through: Host, token: str, *, fails: int = 0) -> Non
 def check_vms(site: Site) -> None:
     vms = {(host.id, name, vm["id"]) for host in site.hosts for name, vm in host.machines().items()}
     wait_for_records(
+        site, VMS, lambda found: {(one.node, one.vm().name, id) for id, one in found.items()}, vms
+    )
+    wait_for_records(
         site,
         VM_NAMES,
         lambda found: {
@@ -129,15 +134,14 @@ def check_images(site: Site) -> None:
         site,
         IMAGES,
         lambda found: {
-            (node, id, sha256)
+            (node, id, file.image.name, sha256)
             for sha256, content in found.items()
             for id, file in content.files.items()
             for node in file.nodes
         },
-        {(host.id, image["id"], image["sha256"]) for host, image in held},
+        {(host.id, image["id"], image["name"], image["sha256"]) for host, image in held},
     )
     vms = set(vms_of(site))
-    wait_for_records(site, IMAGE_NAMES, set, {"counter", "data"})
     wait_for_records(
         site,
         IMAGE_USES,
@@ -213,6 +217,7 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
         for node, sha256 in contents.items():
             assert a.json("image", "show", f"data@{node}")["sha256"] == sha256
         assert len(set(contents.values())) == 2
+        assert "already" in b.run("vm", "create", "web", "--image", "counter", fails=1)
         logged = c.json("audit", "show", "--cluster", "--action", "certificate.revoke")["records"]
         assert {record["node"] for record in logged} == {a.name}
 
@@ -235,6 +240,11 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
         newcomer = Machine(tmp_path, "newcomer")
         join(newcomer, c, used_token, fails=1)
         join(newcomer, c, unused_token)
+
+        if EVERY:
+            # It still runs under the launcher and the watchdog of the release.
+            with power_cut(site, [c]):
+                site.until_counting([a, b], ["db"])
 
 
 def move(site: Site, name: str, to: Host) -> None:
