@@ -134,12 +134,18 @@ def check_images(site: Site) -> None:
         site,
         IMAGES,
         lambda found: {
-            (node, id, file.image.name, sha256)
+            (node, id, sha256)
             for sha256, content in found.items()
             for id, file in content.files.items()
             for node in file.nodes
         },
-        {(host.id, image["id"], image["name"], image["sha256"]) for host, image in held},
+        {(host.id, image["id"], image["sha256"]) for host, image in held},
+    )
+    wait_for_records(
+        site,
+        IMAGES,
+        lambda found: sorted(name for content in found.values() for name in content.names()),
+        ["counter", "data", "data"],
     )
     vms = set(vms_of(site))
     wait_for_records(
@@ -218,6 +224,9 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
             assert a.json("image", "show", f"data@{node}")["sha256"] == sha256
         assert len(set(contents.values())) == 2
         assert "already" in b.run("vm", "create", "web", "--image", "counter", fails=1)
+        # This node has a local copy of the shared image, which the release made for it.
+        site.create(b, "late", "--on", b.name, "--pool", "team", *PROTECTED)
+        wait_until_settled(site)
         logged = c.json("audit", "show", "--cluster", "--action", "certificate.revoke")["records"]
         assert {record["node"] for record in logged} == {a.name}
 
