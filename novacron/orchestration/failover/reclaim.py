@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from novacron.cluster.fence.core import EVERY
 from novacron.cluster.fence.heart import BEATS
 from novacron.cluster.state.errors import StateAwayError
 from novacron.cluster.state.store import AWAITS_START_OVER, STARTED_OVER, Expect, Put, StateStore
@@ -47,7 +48,8 @@ class Reclaim:
 
     async def check(self) -> None:
         """Call before a heartbeat without a lease. Raises StateError: this node must not send one yet."""
-        if not self._hosted.ids() or await self._store.get(BEATS + self._node) is not None:
+        # No longer than a heartbeat takes: the caller also reports that VMs are frozen.
+        if not self._hosted.ids() or await self._store.get(BEATS + self._node, within=EVERY):
             return
         owners = (await self._store.list(self._owner_prefix)).entries
         owned = {entry.key.removeprefix(self._owner_prefix) for entry in owners}
