@@ -24,6 +24,7 @@ from novacron.cluster.state.messages import (
 from novacron.cluster.state.status import describe
 from novacron.cluster.state.store import STARTED_OVER, Revision
 from novacron.cluster.state.succession import continued, founded, recovered, supersedes
+from novacron.cluster.state.voters.recovery import recover
 from tests.cluster.state.nodes import StateNode, state_nodes
 from tests.network.conftest import until
 
@@ -93,6 +94,31 @@ async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> 
         await founding.start_over(first.service, others_stay_off=True)
         assert await second.service.store.get(STARTED_OVER) is not None
         assert not first.service.trouble
+        await first.stop()
+
+
+@pytest.mark.slow
+async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
+    async with state_nodes(tmp_path, 2) as (first, second), trio.open_nursery() as nursery:
+        await until(lambda: (k := second.service.keepers.current) and k.copies)
+        state = first.service.directory.state
+        await first.service.voter.stop()
+        shutil.copytree(state / "etcd" / "data", tmp_path / "older")
+        first.restart_voter()
+        written = await first.service.store.put("a", b"1", within=60)
+        await until(lambda: second.service.about().revision >= written.number)
+        await first.stop()
+        shutil.rmtree(state / "etcd" / "data")
+        (tmp_path / "older").rename(state / "etcd" / "data")
+
+        await first.start(nursery, second)
+        await until(lambda: "cluster recover" in first.service.trouble)
+        with pytest.raises(VoterRefusedError, match="still has the shared state"):
+            await founding.start_over(first.service, others_stay_off=True)
+        await recover(second.service, others_stay_off=True)
+        entry = await first.service.store.get("a", within=60)
+        assert entry is not None
+        assert entry.value == b"1"
         await first.stop()
 
 

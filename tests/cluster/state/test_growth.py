@@ -38,6 +38,7 @@ async def test_the_life_of_a_cluster(tmp_path: Path) -> None:
             assert await value_of(nodes[2], "a") == b"1"
             await restore_first(nodes, nursery)
             await forget(nodes[1])
+            await roll_back(nodes, tmp_path / "older")
             token = await nodes[0].service.store.put("a", b"2")
             await lose(nodes, token)
             for node in reversed(nodes):
@@ -98,6 +99,25 @@ async def forget(node: StateNode) -> None:
     node.restart_voter()
     await until(lambda: not node.service.voter.lost and serves(node))
     assert await value_of(node, "a") == b"1"
+
+
+async def roll_back(nodes: list[StateNode], older: Path) -> None:
+    """A voter's data is from a backup, and lacks what it has confirmed to the leader: it gets a new copy."""
+    await until(lambda: all((k := n.service.keepers.current) and len(k.nodes) == 3 for n in nodes))
+    leader = await until(lambda: next((n for n in nodes if n.service.growth.leads), None))
+    node = next(node for node in nodes if node is not leader)
+    voter, member = node.service.voter, node.service.about().member
+    await voter.stop()
+    shutil.copytree(voter.directory / "data", older)
+    node.restart_voter()
+    written = await leader.service.store.put("b", b"confirmed")
+    await until(lambda: node.service.about().revision >= written.number)
+    await voter.stop()
+    shutil.rmtree(voter.directory / "data")
+    older.rename(voter.directory / "data")
+    node.restart_voter()
+    await until(lambda: node.service.about().member not in (0, member) and serves(node))
+    assert await value_of(node, "b") == b"confirmed"
 
 
 async def lose(nodes: list[StateNode], token: Revision) -> None:
