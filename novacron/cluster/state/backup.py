@@ -114,6 +114,8 @@ class Backups:
         async with self._restoring:
             # In the same state, a token that is missing has been revoked or has expired.
             replaced = await self._started_over() != backup.started_over
+            # A single node that has lost state/ begins anew without a start-over.
+            replaced = replaced or not (await service.store.list(_API_TOKENS)).entries
             restored: Counter[str] = Counter()
             for _ in range(ATTEMPTS):
                 live = {entry.key: entry for entry in (await service.store.list(PREFIX)).entries}

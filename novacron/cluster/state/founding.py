@@ -116,7 +116,7 @@ def _check_no_copy(service: Service, reports: dict[str, About]) -> None:
     if keepers is None:
         return
     for node, about in reports.items():
-        if about.failure:
+        if about.failure and not about.revision:
             continue
         # A copy that was restarted without a voter answers nobody, and cannot be recovered.
         if (node in keepers.nodes and about.member) or (node in keepers.copies and about.revision):

@@ -64,7 +64,7 @@ _VOTES: Final = Gauge(
 )
 DATA_MISSING: Final = "its data is missing"
 LOOK_EVERY: Final = 3.0
-ANSWER_SECONDS: Final = 3.0
+ANSWER_SECONDS: Final = 10.0
 LEAVES_AFTER: Final = 60.0
 """Seconds; one that is just being seated is on no list for a moment."""
 

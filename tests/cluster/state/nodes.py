@@ -34,31 +34,34 @@ class StateNode:
         self, seeds: tuple[StateNode, ...], *, task_status: trio.TaskStatus[None]
     ) -> None:
         self._stopped = trio.Event()
-        with trio.CancelScope() as self._scope:
-            async with trio.open_nursery() as nursery:
-                await self.trust.start(nursery, *(seed.trust for seed in seeds))
-                directory = DataDirectory(self.trust.directory.root)
-                directory.log.mkdir(exist_ok=True)
-                self.service = Service(
-                    self.id,
-                    self.trust.security,
-                    self.trust.network,
-                    self.settings,
-                    directory,
-                    "127.0.0.1",
-                )
-                for method, handler in self.service.handlers.items():
-                    self.trust.network.register_handler(method, handler)
-                await self.service.open()
-                nursery.start_soon(self.service.run)
-                task_status.started()
-                try:
-                    await trio.sleep_forever()
-                finally:
-                    with trio.CancelScope(shield=True):
-                        await self.service.close()
-                        await self.trust.stop()
-        self._stopped.set()
+        try:
+            with trio.CancelScope() as self._scope:
+                async with trio.open_nursery() as nursery:
+                    await self.trust.start(nursery, *(seed.trust for seed in seeds))
+                    directory = DataDirectory(self.trust.directory.root)
+                    directory.log.mkdir(exist_ok=True)
+                    self.service = Service(
+                        self.id,
+                        self.trust.security,
+                        self.trust.network,
+                        self.settings,
+                        directory,
+                        "127.0.0.1",
+                    )
+                    for method, handler in self.service.handlers.items():
+                        self.trust.network.register_handler(method, handler)
+                    await self.service.open()
+                    nursery.start_soon(self.service.run)
+                    task_status.started()
+                    try:
+                        await trio.sleep_forever()
+                    finally:
+                        with trio.CancelScope(shield=True):
+                            await self.service.close()
+                            await self.trust.stop()
+        finally:
+            # Also after a failure, or the test would hang instead of reporting it.
+            self._stopped.set()
 
     def restart_voter(self) -> None:
         """As a start of the node would."""

@@ -116,7 +116,11 @@ async def roll_back(nodes: list[StateNode], older: Path) -> None:
     shutil.rmtree(voter.directory / "data")
     older.rename(voter.directory / "data")
     node.restart_voter()
-    await until(lambda: node.service.about().member not in (0, member) and serves(node))
+    # Another leader would not know what it had confirmed, and simply send it again.
+    await until(
+        lambda: node.service.about().member not in (0, member) or not leader.service.growth.leads
+    )
+    await until(lambda: serves(node))
     assert await value_of(node, "b") == b"confirmed"
 
 
