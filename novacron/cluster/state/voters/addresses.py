@@ -37,6 +37,7 @@ class Addresses:
         self._relaying = trio.CancelScope()
         self._agreed: dict[int, str] = {}
         """Where the members listened when etcd's list last said the same."""
+        self._last_bound: dict[int, str] = {}
         self._had_leader = True
 
     async def run(self) -> None:
@@ -78,9 +79,11 @@ class Addresses:
         if stranded and moved.keys() - {seating.id} and voter.proxy is None:
             await self._start_relay(nursery)
         if self._relay is not None:
-            # etcd asks for a new address as soon as it has learned it.
-            self._relay.routes = {_address(url): _address(url) for url in bound.values()} | {
-                _address(row.peer_url): _address(bound.get(row.id, row.peer_url)) for row in rows
+            # A late answer must not send etcd back to the old address. And it asks for a new address
+            # as soon as it has learned it.
+            last = self._last_bound = self._last_bound | bound
+            self._relay.routes = {_address(url): _address(url) for url in last.values()} | {
+                _address(row.peer_url): _address(last.get(row.id, row.peer_url)) for row in rows
             }
         if has_leader and not moved:
             # etcd is restarted without it, one voter at a time.
@@ -145,6 +148,7 @@ class Addresses:
         from novacron.cluster.state.voters.relay import Relay
 
         self._relaying.cancel()
+        self._last_bound = {}
         relay = Relay(self._security, self._service.node_id, self._voter.directory)
         scope = self._relaying = trio.CancelScope()
 

@@ -53,7 +53,8 @@ class Relay:
         self._key = inspection.new_key()
         self.authority = self._certify(self._key, None)
         """PEM, for etcd to trust."""
-        self._contexts: dict[str, ssl.SSLContext] = {}
+        self._contexts: dict[tuple[str, str], tuple[ssl.SSLContext, ssl.SSLContext]] = {}
+        self._making = trio.Lock()
         self._connections = 0
 
     async def run(self, *, task_status: trio.TaskStatus[str]) -> None:
@@ -78,36 +79,45 @@ class Relay:
             if asked not in self.routes:
                 return
             host, port = split_address(self.routes[asked])
-            await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
-            context = await trio.to_thread.run_sync(self._context, split_address(asked)[0])
-            local = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
-            await local.do_handshake()
+            # Before any TLS: etcd asks for a member that is down many times a second.
+            connection = await trio.open_tcp_stream(host, port)
+        async with connection:
+            with trio.fail_after(CONNECT_SECONDS):
+                await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+                server, client = await self._both_contexts(split_address(asked)[0])
+                local = trio.SSLStream(stream, server, server_side=True, https_compatible=True)
+                await local.do_handshake()
             # Any user of this host can connect, and must not borrow the node's certificate.
             shown = inspection.load_der(local.getpeercert(True) or b"")
             if inspection.node_name(shown) != self._node_id:
                 return
-            context = await trio.to_thread.run_sync(member_context, self._security)
-            connection = await trio.open_tcp_stream(host, port)
-        async with connection, trio.open_nursery() as nursery:
-            member = trio.SSLStream(
-                connection, context, server_hostname=host, https_compatible=True
-            )
-            nursery.start_soon(_copy, local, member, nursery.cancel_scope)
-            nursery.start_soon(_copy, member, local, nursery.cancel_scope)
+            member = trio.SSLStream(connection, client, server_hostname=host, https_compatible=True)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_copy, local, member, nursery.cancel_scope)
+                nursery.start_soon(_copy, member, local, nursery.cancel_scope)
+
+    async def _both_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+        """Towards this node's etcd, and towards the member. Making them costs more than a handshake."""
+        key = host, self._security.certificates.material.digest
+        async with self._making:
+            if key not in self._contexts:
+                self._contexts[key] = (
+                    await trio.to_thread.run_sync(self._context, host),
+                    await trio.to_thread.run_sync(member_context, self._security),
+                )
+        return self._contexts[key]
 
     def _context(self, host: str) -> ssl.SSLContext:
         """To stand in for the member at *host*. Blocks."""
-        if host not in self._contexts:
-            key = inspection.new_key()
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.verify_mode = ssl.CERT_REQUIRED
-            context.load_verify_locations(self._security.certificates.material.authority)
-            with tempfile.NamedTemporaryFile(dir=self._directory) as file:
-                file.write(inspection.private_bytes(key) + self._certify(key, host))
-                file.flush()
-                context.load_cert_chain(file.name)
-            self._contexts[host] = context
-        return self._contexts[host]
+        key = inspection.new_key()
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(self._security.certificates.material.authority)
+        with tempfile.NamedTemporaryFile(dir=self._directory) as file:
+            file.write(inspection.private_bytes(key) + self._certify(key, host))
+            file.flush()
+            context.load_cert_chain(file.name)
+        return context
 
     def _certify(self, key: ec.EllipticCurvePrivateKey, host: str | None) -> bytes:
         """A certificate for the address *host*; None: that of the throw-away CA."""
