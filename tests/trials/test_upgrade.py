@@ -69,6 +69,7 @@ def wait_until_settled(site: Site) -> None:
 
 
 def upgrade_without_disturbance(site: Site, host: Host) -> None:
+    wait_until_settled(site)
     before = processes(site)
     upgrade(site, host)
     wait_until_settled(site)
@@ -81,6 +82,10 @@ def upgrade_without_disturbance(site: Site, host: Host) -> None:
 def migrate(site: Site, through: Host, name: str, to: Host) -> None:
     through.run("vm", "migrate", name, "--to", to.name)
     site.until_counting([to], [name])
+
+
+def missing_nodes(host: Host, subject: str) -> dict[str, str]:
+    return {one["name"]: one["reason"] for one in host.ask(f"cluster/{subject}")["missing_nodes"]}
 
 
 def records(host: Host, collection: Collection[T]) -> dict[str, T]:
@@ -188,23 +193,21 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
         site.create(b, "mail", "--on", b.name, "--replicate", "1m", *PROTECTED)
         site.create(c, "web", "--on", c.name)
         a.run("vm", "create", "web", "--on", a.name, "--image", "counter", "--no-start")
-        wait_until_settled(site)
         created = {name: vm["id"] for name, vm in vms_of(site).items()}
 
         upgrade_without_disturbance(site, b)
-        assert {event["node"] for event in b.ask("cluster/events")["events"]} == {
-            host.name for host in site.hosts
-        }
-        missing = b.ask("cluster/audit")["missing_nodes"]
-        assert {one["name"]: one["reason"] for one in missing} == {a.name: "older", c.name: "older"}
+        site.until(lambda: missing_nodes(b, "events") == {}, "the events of the older nodes")
+        older = {a.name: "older", c.name: "older"}
+        site.until(lambda: missing_nodes(b, "audit") == older, "the older nodes to be named")
         site.create(b, "on-old", "--on", c.name)
         site.create(c, "on-new", "--on", b.name)
         migrate(site, c, "db", b)
-        migrate(site, b, "on-new", c)
+        migrate(site, b, "db", a)
 
         upgrade_without_disturbance(site, a)
         migrate(site, a, "db", c)
         migrate(site, a, "on-old", a)
+        migrate(site, c, "on-new", c)
         upgrade_without_disturbance(site, c)
 
         vms = vms_of(site)
@@ -227,8 +230,11 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
         # This node has a local copy of the shared image, which the release made for it.
         site.create(b, "late", "--on", b.name, "--pool", "team", *PROTECTED)
         wait_until_settled(site)
-        logged = c.json("audit", "show", "--cluster", "--action", "certificate.revoke")["records"]
-        assert {record["node"] for record in logged} == {a.name}
+        revoking = ("audit", "show", "--cluster", "--action", "certificate.revoke")
+        site.until(
+            lambda: [record["node"] for record in c.json(*revoking)["records"]] == [a.name],
+            "the audit record that the release wrote on another node",
+        )
 
         wait_for_records(site, REVOCATIONS, set, {revoked_serial})
         wait_for_records(
