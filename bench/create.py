@@ -38,7 +38,7 @@ _SPEC = {"image": "base", "memory_bytes": 64 * 2**20, "start": False}
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--vms", type=int, default=1000, help="in the full cluster (default: 1000)")
-    parser.add_argument("--runs", type=int, default=21, help="creates in each (default: 21)")
+    parser.add_argument("--runs", type=int, default=15, help="creates in each (default: 15)")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
