@@ -174,6 +174,9 @@ class Steps:
         site.until_voting(VOTERS)
 
         def agrees(host: Host) -> bool:
+            status = host.ask("cluster")
+            if not {row["name"] for row in status["voters"]} <= set(status["authority"]["holders"]):
+                return False
             nodes = [(row["name"], row["status"]) for row in host.ask("cluster/nodes")["nodes"]]
             listed = host.ask("cluster/vms")
             vms = [(row["name"], row["state"]) for row in listed["vms"] + listed["elsewhere"]]
