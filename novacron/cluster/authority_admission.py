@@ -143,6 +143,13 @@ class Admission:
         """
         name = canonical_name(node_name)
         called = self._named(node_name)
+        # A removed node is no member, and its certificate may have the host's name, not the node's.
+        called += [
+            node
+            for node, names in others.items()
+            if self._network.members.name_of(node).lower() == node_name.lower()
+            and not _addresses(names).isdisjoint(asked.names)
+        ]
         earlier = [node for node, names in others.items() if name in names or node in called]
         for node_id in earlier:
             if await self._is_up(node_id):

@@ -69,7 +69,9 @@ class Host(Machine):
 
     def succeeds(self, *arguments: str) -> bool:
         with self.namespace.entered():
-            return run_here(*self._words(*arguments)).status == 0
+            done = run_here(*self._words(*arguments))
+        print(done.err, end="", flush=True)
+        return done.status == 0
 
     async def next_heartbeat(self, voter: Host | None = None) -> None:
         """Return when the etcd of *voter*, or its own, has one."""

@@ -128,16 +128,22 @@ class Steps:
         site, victim = self.site, self._victim(random)
         voter = random.choice([host for host in self._voters() if host is not victim])
         stranded = site.places()[UNPROTECTED] is victim
-        self._announce("reinstall", [victim], f"through {voter.name}")
+        removed = random.random() < 0.5
+        self._announce("reinstall", [victim], f"through {voter.name}, {removed=}")
         with faults.split(site, [victim]):
             victim.power_off()
             victim.wipe()
             site.until_counting(site.without([victim]), PROTECTED)
-            site.until(lambda: voter.succeeds("node", "remove", victim.name), "node remove", 2.0)
+            if removed:
+                site.until(lambda: voter.succeeds("node", "remove", victim.name), "its removal", 2)
             if stranded:
                 target = random.choice(site.without([victim]))
-                voter.run("vm", "recover", UNPROTECTED, "--on", target.name)
-        victim.join(voter)
+                recover = ["vm", "recover", UNPROTECTED, "--on", target.name]
+                recover += [] if removed else ["--node-is-off"]
+                site.until(lambda: voter.succeeds(*recover), "vm recover", 2)
+        token = victim.data.with_suffix(".token")
+        token.write_text(voter.run("cluster", "add", victim.name))
+        print(victim.run("cluster", "join", "--token-file", str(token)), end="")
         victim.settings["network.seeds"] = json.dumps([voter.peer])
         victim.back_up()
         boot([victim])
