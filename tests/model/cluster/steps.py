@@ -143,7 +143,7 @@ class Steps:
                 site.until(lambda: voter.succeeds(*recover), "vm recover", 2)
         token = victim.data.with_suffix(".token")
         token.write_text(voter.run("cluster", "add", victim.name))
-        print(victim.run("cluster", "join", "--token-file", str(token)), end="")
+        victim.run("cluster", "join", "--token-file", str(token))
         victim.settings["network.seeds"] = json.dumps([voter.peer])
         victim.back_up()
         boot([victim])
