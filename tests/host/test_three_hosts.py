@@ -152,5 +152,6 @@ def test_the_cluster_outlives_its_first_node(site: Site, hosts: list[Host]) -> N
     third.run(remote(second, f"vm recover plain --on {new.name}"))
     for vm, before in written.items():
         assert wait_for_counting(second, vm) > before
-    listed = json.loads(third.run(remote(new, "vm list --json")))["vms"]
-    assert {vm["name"] for vm in listed if vm["state"] == "running"} == {*written, "own"}
+    listed = json.loads(third.run(remote(new, "vm list --json")))
+    vms = listed["vms"] + listed["elsewhere"]
+    assert {vm["name"] for vm in vms if vm["state"] == "running"} == {*written, "own"}
