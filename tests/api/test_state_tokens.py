@@ -59,6 +59,11 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
                 assert await whoami(other, old) == 200
                 assert await whoami(other, UNKNOWN) == 401
                 assert old not in mask(old)
+                async with calling(node) as browser:
+                    await browser.post(
+                        "/api/v1/session", headers={"authorization": f"Bearer {old}"}
+                    )
+                    assert (await browser.get("/api/v1/whoami")).json()["name"] == made["id"]
                 for refused in (
                     await other.post("/api/v1/tokens", json=wanted),
                     await other.delete(route),

@@ -258,13 +258,14 @@ def join(args: argparse.Namespace) -> int:
                 host_settings.check_ports_free(loaded)
                 outcome = _ask_voters(node, loaded, token, force=args.force)
         undo.pop_all()
-    if not args.json:
-        print(
-            f"{token.node_name or 'This node'} has joined the cluster, at {values[_ADVERTISED]}.",
-            flush=True,
-        )
-    if node.is_service and node.not_in_effect(loaded):
-        systemctl("restart")
+    try:
+        if node.is_service and node.not_in_effect(loaded):
+            systemctl("restart")
+    finally:
+        # Also if the service does not start: the join has happened.
+        if not args.json:
+            name = token.node_name or "This node"
+            print(f"{name} has joined the cluster, at {values[_ADVERTISED]}.", flush=True)
     notes = [*notes_of(outcome), *node.notes(values, loaded)]
     if not node.not_in_effect(loaded) and not _meets_a_peer(args):
         notes.append(
