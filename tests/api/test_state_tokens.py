@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import trio
 
+from novacron.api.websocket import streams
 from novacron.cluster import state_tokens
 from novacron.cluster.state_tokens import API_TOKENS, StateTokens
 from novacron.cluster.token_lookups import LookupsLimitedError
@@ -18,6 +19,7 @@ from novacron.security.access.token_policy import KEEP_DEAD
 from novacron.security.errors import TokenLimitError
 from tests.api.calling import calling
 from tests.api.conftest import Node
+from tests.api.grpc.client import Client, connected, failure, waited
 from tests.cluster.state.nodes import StateNode, state_nodes
 from tests.network.conftest import until
 
@@ -95,6 +97,21 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
     stored = b"".join(path.read_bytes() for path in tmp_path.glob("n*/**/state/*.db*"))
     assert made["id"].encode() in stored
     assert new.encode() not in stored
+
+
+async def test_a_revocation_ends_a_grpc_stream_on_another_node(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(streams, "RECHECK", 0.05)
+    async with state_nodes(tmp_path, 2) as (first, second):
+        tokens, node.state = StateTokens(StateOf(first)), StateOf(second)
+        made = await tokens.create("watcher", "viewer", created_by="test")
+        await second.service.collections.synchronized.wait()
+        async with connected(node) as client:
+            watch = await Client(client.channel, made.secret).call("EventWatch", kind="vm")
+            await waited(next, watch)
+            await tokens.revoke(made.id)
+            assert (await failure(waited(next, watch)))[0] == "UNAUTHENTICATED"
 
 
 async def test_lookups_and_the_number_of_tokens_are_bounded(
