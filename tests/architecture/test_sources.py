@@ -71,6 +71,9 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/security/rotation.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/node/events.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/node/logs.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/cluster/setup.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/systemd_service.py", "subprocess.run"): "a command has no event loop",
+    ("novacron/cluster/host_settings.py", "socket.getaddrinfo"): "a command has no event loop",
     ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
 }
 
