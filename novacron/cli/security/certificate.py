@@ -106,7 +106,9 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     revoke.add_argument(
-        "target", metavar="NODE|SERIAL", help="a node's id or its beginning, or a serial"
+        "target",
+        metavar="NODE|SERIAL",
+        help="a node's id, its beginning or its host name, or a serial",
     )
     revoke.add_argument(
         "--reason",

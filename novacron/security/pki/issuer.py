@@ -340,8 +340,8 @@ class Issuer:
     # --- Revoke ---------------------------------------------------------------------------------
 
     def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
-        """Take back every valid certificate of the node *target* (its id, or four or more characters
-        of its beginning), or the one with that serial; returns their serials. Those that are revoked
+        """Take back every valid certificate of the node *target* (its id, four or more characters
+        of its beginning, or a name in its certificate), or the one with that serial; returns their serials. Those that are revoked
         already are harmless.
 
         Raises:
@@ -398,6 +398,9 @@ class Issuer:
         nodes = {each for each in known if each == target}
         if not nodes and len(target) >= 4:
             nodes = {each for each in known if each.startswith(target)}
+        if target not in known and target not in LOOPBACK:
+            now = self.now()
+            nodes |= {one.node_id for one in entries if target in one.names and one.live(now)}
         if serial == f"{own.serial_number:x}" or nodes == {own_id}:
             raise JoinConflictError(
                 "refusing to revoke this node's own certificate",

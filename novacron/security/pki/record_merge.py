@@ -6,7 +6,6 @@ record only moves forward (used, revoked), so holders agree in whatever order th
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
 from novacron.record import Record
@@ -67,18 +66,16 @@ def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
 def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]:
     """One holder may renew a node's certificate while another revokes the node. Only a join brings a
     revoked node back."""
-    revocations: dict[str, Issued] = {}
-    joined: defaultdict[str, float] = defaultdict(float)
+    revocations = {entry.node_id: entry for entry in entries if entry.node_revoked}
     for entry in entries:
-        if entry.node_revoked:
-            revocations[entry.node_id] = entry
-        elif entry.token is not None:
-            joined[entry.node_id] = entry.issued
+        last = revocations.get(entry.node_id)
+        # The revocation has marked all that was valid then. So this join came later, whatever the clocks say.
+        rejoined = entry.token is not None and not entry.node_revoked
+        if last is not None and rejoined and entry.not_after > (last.revoked or now):
+            del revocations[entry.node_id]
     return [
-        entry._replace(revoked=now, reason=last.reason, node_revoked=True)
-        if entry.live(now)
-        and (last := revocations.get(entry.node_id)) is not None
-        and joined[entry.node_id] <= last.issued
+        entry._replace(revoked=now, reason=revocations[entry.node_id].reason, node_revoked=True)
+        if entry.live(now) and entry.node_id in revocations
         else entry
         for entry in entries
     ]
