@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import httpx
 import pytest
 
+from novacron.api import Api
+from novacron.api.operations.answers.trust import CreatedJoinToken, Joined
+from novacron.cluster.trust import Trust
 from novacron.security import Role
+from novacron.security.pki.join_tokens import parse
 from tests.api.calling import calling, records
 from tests.api.conftest import Node
 from tests.api.routes import ACTIONS
@@ -107,3 +112,32 @@ async def test_a_revoked_node_may_not_call_either(node: Node) -> None:
         refused = await client.get("/api/v1/status")
     assert refused.status_code == 401
     assert "was revoked" in refused.json()["detail"]
+
+
+async def test_an_administrator_admits_and_revokes_a_host_through_the_api(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network: Any = SimpleNamespace(nodes=list)
+    trust, make_api = Trust(node.security, network), node.api
+    monkeypatch.setattr(Trust, "available", True)
+
+    def api() -> Api:
+        made = make_api()
+        made._services = made._services._replace(trust=trust)
+        return made
+
+    monkeypatch.setattr(node, "api", api)
+    async with calling(node, Role.ADMIN) as client:
+        refused = await client.post("/api/v1/join-tokens", json={"node_name": "node b"})
+        assert refused.status_code == 422
+        created = await client.post("/api/v1/join-tokens", json={"node_name": "node-b"})
+        assert created.status_code == 201, created.text
+        token = parse(CreatedJoinToken.model_validate(created.json()).token)
+        joined = Joined.model_validate((await ask(client, token.secret)).json())
+        assert joined.node_name == "node-b"
+        revoked = await client.post("/api/v1/certificates/revoke", json={"target": "node-b"})
+        assert revoked.json() == {"revoked": [joined.serial]}
+    done = [(one["action"], one["target"]) for one in records(node) if one["outcome"] == "success"]
+    assert ("join_token.create", f"token:{token.id}") in done
+    assert ("certificate.revoke", "certificate:node-b") in done
+    assert token.secret not in str(records(node))

@@ -9,10 +9,11 @@ from typing import Any, cast
 import pytest
 import trio
 
-from novacron.cluster import messages
+from novacron.cluster import authority_keys, messages
 from novacron.cluster.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCATIONS
 from novacron.cluster.state.component import State
 from novacron.cluster.trust import Trust
+from novacron.component import HealthDepth, HealthState
 from novacron.config.dwcp import AssSettings
 from novacron.config.schema import DwcpSettings, NetworkSettings
 from novacron.errors import NovaCronError
@@ -91,7 +92,9 @@ async def eventually(condition: Any) -> None:
 
 
 @pytest.mark.slow
-async def test_the_authority_outlives_the_first_node(tmp_path: Path) -> None:
+async def test_the_authority_outlives_the_first_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """One test: three voters take their time to come about."""
     first, second, third, spare = (Node(number, tmp_path) for number in (1, 2, 3, 4))
     async with trio.open_nursery() as nursery:
@@ -111,6 +114,8 @@ async def test_the_authority_outlives_the_first_node(tmp_path: Path) -> None:
         await replaces_a_reinstalled_host(second, third)
         await rotates(second, third, first, spare)
         await revokes_the_first_node(first, second, third, spare)
+        monkeypatch.setattr(authority_keys, "UNREACHABLE_GRACE_SECONDS", 0.0)
+        await reports_the_loss_of_all_holders(spare, second, third)
         nursery.cancel_scope.cancel()
 
 
@@ -206,3 +211,14 @@ async def revokes_the_first_node(first: Node, second: Node, third: Node, spare: 
     assert spare.serial not in second.revoked
     described = await second.trust.describe_authority()
     assert described == {"holders": [second.name, third.name], "warning": ""}
+
+
+async def reports_the_loss_of_all_holders(spare: Node, *holders: Node) -> None:
+    await eventually(lambda: not spare.trust._keys.trouble)
+    async with trio.open_nursery() as nursery:
+        for holder in holders:
+            nursery.start_soon(holder.lose)
+    await eventually(lambda: spare.trust._keys.trouble)
+    health = await spare.trust.health_check(HealthDepth.SHALLOW)
+    assert health.state is HealthState.DEGRADED
+    assert "no node with the CA key" in health.message
