@@ -180,6 +180,7 @@ class RecordExchange:
         files = (self._security.join_tokens.path, pki / "issued.json", pki / "rotation.json")
         return (
             self._service.collections.is_voter(),
+            self._service.voter.lacks_authority,
             self._certificates.material.digest,
             self._certificates.revocations.current.number,
             *map(documents.stamp, files),
@@ -244,6 +245,11 @@ class RecordExchange:
                 if entry.revoked is None or serial in listed
             }
             shared = AuthorityRecords(certificates=certificates, reports=shared.reports)
+        material = self._certificates.material
+        if self._certificates.holds_authority and not self._service.voter.lacks_authority:
+            # The first node sends no reports.
+            own = NodeReport(material.roots_number, material.issuer, self._security.now())
+            shared = shared._replace(reports={**shared.reports, material.node_id: own})
         return merge_into_files(self._security.issuer(), shared)
 
     async def fetch_token(self, secret: str) -> None:

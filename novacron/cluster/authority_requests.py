@@ -57,14 +57,19 @@ SETTLING: Final = 5.0
 shows as behind in the rotation status itself."""
 
 NEW_KEY_SECONDS: Final = 15.0
+ETCD_RESTART_SECONDS: Final = 120.0
 
 Proven = TypeVar("Proven", Sign, Report)
 
 
 class AuthorityRequests:
-    """*issuers*: ids of nodes that are known to hold the authority's key, to be asked first."""
+    """*issuers*: ids of nodes that are known to hold the authority's key, to be asked first.
+    *etcd_lags*: whether this node's etcd does not trust a new CA yet."""
 
-    def __init__(self, security: Security, network: Network, issuers: set[str]) -> None:
+    def __init__(
+        self, security: Security, network: Network, issuers: set[str], etcd_lags: Callable[[], bool]
+    ) -> None:
+        self._etcd_lags = etcd_lags
         self._security = security
         self._network = network
         self._issuers = issuers
@@ -196,19 +201,23 @@ class AuthorityRequests:
                 with trio.move_on_after(SETTLING):
                     while unsettled():
                         await self._network.wait_sessions_changed()
-            await self._wait_for_new_key()
+            await self._wait_until_ready()
             if await self._report(material.certificate, bundle.number):
                 backoff, reported = Backoff(REPORT_RETRY, random), news
             else:
                 with trio.move_on_after(backoff.next_delay(trio.current_time())):
                     await changed.wait()
 
-    async def _wait_for_new_key(self) -> None:
-        """The operator goes on when all have reported. By then a voter should have the new key too."""
+    async def _wait_until_ready(self) -> None:
+        """The operator goes on when all have reported. By then a voter should have the new key, and its
+        etcd must trust the new CA: it does not accept the handover, and the quorum would be lost."""
         certificates = self._security.certificates
         with trio.move_on_after(NEW_KEY_SECONDS):
             trusted = len(certificates.authority_hashes())
             while 0 < len(certificates.held_keys()) < trusted:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+        with trio.move_on_after(ETCD_RESTART_SECONDS):
+            while self._etcd_lags():  # noqa: ASYNC110
                 await trio.sleep(0.1)
 
     async def _report(self, path: Path, number: int) -> bool:

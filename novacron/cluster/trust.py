@@ -204,9 +204,13 @@ class Trust(ObservableComponent):
         if self._requests is None:
             from novacron.cluster.authority_requests import AuthorityRequests
 
-            made = AuthorityRequests(self._security, self._network, self._issuers)
+            made = AuthorityRequests(self._security, self._network, self._issuers, self._etcd_lags)
             self._requests = self._requests or made  # another thread may have been first
         return self._requests
+
+    def _etcd_lags(self) -> bool:
+        service = self._shared_state.started_service if self._shared_state is not None else None
+        return service is not None and service.voter.lacks_authority
 
     async def _keep_in_touch(self, nursery: trio.Nursery) -> None:
         requests = await trio.to_thread.run_sync(self._authority)

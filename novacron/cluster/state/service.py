@@ -48,7 +48,7 @@ from novacron.cluster.state.voters.addresses import Addresses
 from novacron.cluster.state.voters.growth import KEEPERS, Growth
 from novacron.cluster.state.voters.handover import move
 from novacron.cluster.state.voters.process import Voter
-from novacron.cluster.state.voters.upkeep import look_after
+from novacron.cluster.state.voters.upkeep import look_after, restart_if_outdated
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
@@ -358,10 +358,11 @@ class Service:
                     with trio.fail_after(ANSWER_SECONDS):
                         standing = await self.voter.member.standing()
                     self._serves, self._revision = standing.leader != 0, standing.revision
-                    await look_after(self.voter, standing, self._turn())
+                    await look_after(self.voter, standing)
                 except (StateError, trio.TooSlowError) as exc:
                     self._serves, self._revision = False, 0
                     logger.debug("etcd of this node: %s", exc)
+                await restart_if_outdated(self.voter, self._turn())
             if self.voter.seating is not None:
                 _VOTES.set(float(self._serves))
             await self._leave()

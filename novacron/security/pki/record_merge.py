@@ -92,11 +92,6 @@ def merge_into_files(issuer: Issuer, others: AuthorityRecords) -> AuthorityRecor
         status, issuing = RotationStatus(issuer.directory), issuer.authority.hashes()[0]
         for node_id, report in others.reports.items():
             status.note(node_id, report, issuing)
-        if not issuer.has_joined:
-            own = issuer.own_entry()
-            status.note(
-                own.node_id, NodeReport(bundle.number, own.authority, issuer.now()), issuing
-            )
         reports = status.read()
     certificates = {entry.serial: entry for entry in entries}
     return AuthorityRecords(tokens, certificates, issuer.listed(entries), reports)

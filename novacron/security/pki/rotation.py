@@ -142,7 +142,7 @@ class Rotation:
         newest = {
             entry.node_id: entry
             for entry in sorted(self._issuer.ledger.read(), key=lambda entry: entry.issued)
-            if entry.live(now) and entry.node_id != self._issuer.node_id
+            if entry.live(now)
         }
         found = []
         for node_id, entry in sorted(newest.items()):
@@ -159,7 +159,8 @@ class Rotation:
                 lacks = "it has not said that it uses its new certificate"
             elif stage == ISSUING and certificate == "old":
                 lacks = "it uses a certificate of the old authority"
-            found.append(NodeState(node_id, roots, certificate, entry.not_after, lacks))
+            if lacks or node_id != self._issuer.node_id:
+                found.append(NodeState(node_id, roots, certificate, entry.not_after, lacks))
         return tuple(found)
 
     # --- Steps ----------------------------------------------------------------------------------

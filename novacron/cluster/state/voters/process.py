@@ -231,6 +231,14 @@ class Voter:
             remedy=f"see {self._log}",
         )
 
+    @property
+    def lacks_authority(self) -> bool:
+        """Whether the running etcd has yet to be restarted to accept certificates of a new CA."""
+        if not self.running or self._files is None:
+            return False
+        wanted = self._present_files().authorities.split(b"-----END CERTIFICATE-----")
+        return any(pem.strip() not in self._files.authorities for pem in wanted)
+
     def outdated(self) -> float:
         """For how many seconds it has trusted others than the node does: it reads that only when it starts.
         Blocks for a moment."""

@@ -18,17 +18,20 @@ TURN: Final = 6.0
 """Seconds in which a member is started anew and has caught up."""
 
 
-async def look_after(voter: Voter, standing: Standing, turn: int) -> None:
-    """
-    Args:
-      turn: Of this node among the voters, from 0 on: they are not started anew at the same time.
-
-    Raises StateError: etcd does not do what it is asked for.
-    """
+async def look_after(voter: Voter, standing: Standing) -> None:
+    """Raises StateError: etcd does not do what it is asked for."""
     voter.note_begun()
     if not standing.learner:
         await make_room(voter.member, standing)
     await trio.to_thread.run_sync(voter.trim_log)
+
+
+async def restart_if_outdated(voter: Voter, turn: int) -> None:
+    """Asks etcd nothing: one that does not trust the new CA has no quorum, and does not answer.
+
+    Args:
+      turn: Of this node among the voters, from 0 on: they are not started anew at the same time.
+    """
     if await trio.to_thread.run_sync(voter.outdated) > turn * TURN:
         logger.info(
             "restarting this node's etcd: the CA bundle changed, or it needs no relay any more"
