@@ -207,6 +207,7 @@ class Parts:
             self.pool_sharing,
             self.sharing_proofs,
             peers,
+            self.fence,
         )
         self.migration = MigrationSource(
             self.inventory,

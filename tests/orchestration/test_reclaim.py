@@ -17,7 +17,11 @@ from novacron.orchestration.failover.reclaim import HEAD_START_SECONDS, Reclaim
 class Node:
     def __init__(self, store, name, *, running):
         self.vms, self.running, self.time = {"db", f"only-{name}"}, running, 0.0
-        self.check = Reclaim(store, name, self, OWNER, lambda: self.time).check
+        self.outdated = set()
+        self.check = Reclaim(store, name, self, OWNER, lambda: self.time, self.has_left).check
+
+    async def has_left(self, id):
+        return id in self.outdated
 
     def ids(self):
         return self.vms
@@ -44,6 +48,10 @@ async def test_one_node_reclaims_the_vm_and_only_after_a_start_over(tmp_path):
     await store.put(STARTED_OVER, b"")
     with pytest.raises(StateAwayError, match="reclaim theirs first"):
         await stale.check()
+    first = Node(store, "c", running=True)
+    first.outdated.add("db")
+    await first.check()
+    assert first.vms == {"only-c"}
     await current.check()
     stale.time += HEAD_START_SECONDS
     await stale.check()

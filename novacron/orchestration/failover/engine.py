@@ -47,12 +47,17 @@ FAREWELL_SECONDS: Final = 4.0
 """Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
 
 
+async def _never(id: str) -> bool:
+    return False
+
+
 class Failover:
     """
     Args:
       node: This one's id.
       why_not: Why the cluster cannot do without a node now; empty: it can.
       removed: Ids of the nodes that were removed from the cluster.
+      vm_has_left: Whether another node has a newer record of the VM with that id.
     """
 
     def __init__(
@@ -63,6 +68,7 @@ class Failover:
         why_not: Callable[[], str],
         now: Callable[[], float] = boot_time,
         removed: Callable[[], Collection[str]] = tuple,
+        vm_has_left: Callable[[str], Awaitable[bool]] = _never,
     ) -> None:
         self._store = store
         self._node = node
@@ -72,7 +78,8 @@ class Failover:
         self._heart = Heart(store, node, self._fenced, now)
         self.lookout = Lookout(store, node, now, removed)
         self._owners = Owners(store, node, OWNER)
-        self._reclaim = Reclaim(store, node, hosted, OWNER, now)
+        self._reclaim = Reclaim(store, node, hosted, OWNER, now, vm_has_left)
+        self._vm_has_left = vm_has_left
         self._owned: dict[str, Revision] = {}
         """The machines that this node may run during its term, with their fencing tokens."""
         self._others: dict[str, Owner] = {}
@@ -338,8 +345,10 @@ class Failover:
                 await self._yield(id)
 
     async def _claim(self, id: str, described: bytes) -> None:
+        if await self._vm_has_left(id):
+            return
         async with self._turn:
-            if not self.holds() or self._hosted.busy(id):
+            if not self.holds() or self._hosted.busy(id) or id not in self._hosted.ids():
                 return
             if self._hosted.runs(id) and not await self._hosted.watch([id], self._until()):
                 # It would outlive its watchdog: from its next start on.

@@ -119,17 +119,35 @@ class Ownership:
         newer = self._takeover(vm) or await self._newer_record(vm)
         return newer.node_name if newer else ""
 
+    async def has_left(self, id: str) -> bool:
+        """Whether another node has had the VM since, for one that the fail-over engine is about to claim:
+        the other node would then give up its newer copy. Raises StateError."""
+        collections = self._catalog.collections
+        if collections is None or (vm := self._inventory.machines.get(id)) is None:
+            return False
+        # The view may be as old as a restored data directory.
+        shared, _ = await collections.read(VMS, id)
+        records = [shared] if shared else []
+        pool_records = self._catalog.pool_records
+        if pool_records.is_shared(vm.pool) and not self._pools.absent([vm.pool]):
+            with contextlib.suppress(VmError):
+                records += await pool_records.read(id, vm.pool)
+        return any(self._outranks(record, vm) for record in records)
+
     def _takeover(self, vm: Vm) -> Takeover | None:
         collections = self._catalog.collections
         found = collections and collections.view(TAKEOVERS).get(takeover_key(self._own, vm.id))
         return found if found and found.generation > vm.current_generation() else None
 
     def _newer(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
-        if record is None or record.node == self._own or _is_migrating(vm):
+        if record is None or vm.id in self._marked():
             return None
-        if vm.id in self._marked() or (record.destination or ("",))[0] == self._own:
-            return None
-        return record if record.generation > vm.current_generation() else None
+        return record if self._outranks(record, vm) else None
+
+    def _outranks(self, record: VmRecord, vm: Vm) -> bool:
+        if self._own in (record.node, (record.destination or ("",))[0]) or _is_migrating(vm):
+            return False
+        return record.generation > vm.current_generation()
 
     async def _newer_record(self, vm: Vm) -> VmRecord | None:
         record = self._catalog.view().get(vm.id)

@@ -7,7 +7,7 @@ so each would take the VM for its own. A node recognises such a state by its mis
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from novacron.cluster.fence.core import EVERY
@@ -29,6 +29,7 @@ class Reclaim:
     """
     Args:
       owner_prefix: Of the keys that name the owner of each VM.
+      vm_has_left: Whether another node has a newer record of the VM with that id.
     """
 
     def __init__(
@@ -38,12 +39,14 @@ class Reclaim:
         hosted: Hosted,
         owner_prefix: str,
         now: Callable[[], float],
+        vm_has_left: Callable[[str], Awaitable[bool]],
     ) -> None:
         self._store = store
         self._node = node
         self._hosted = hosted
         self._owner_prefix = owner_prefix
         self._now = now
+        self._vm_has_left = vm_has_left
         self._waiting_since: float | None = None
 
     async def check(self) -> None:
@@ -61,7 +64,9 @@ class Reclaim:
         if unowned and not any(map(self._hosted.runs, unowned)):
             self._give_head_start()
         for id in sorted(set(self._hosted.ids()) - owned):
-            if not await self._claim(id) and id in unowned:
+            # After a blackout no copy runs, and the outdated one may come first.
+            is_own = not await self._vm_has_left(id) and await self._claim(id)
+            if not is_own and id in unowned:
                 log.warning("another node has reclaimed this VM", extra={"vm": id})
                 await self._hosted.drop(id)
         self._waiting_since = None

@@ -245,15 +245,21 @@ class Recovery:
 
     async def _from_replica(self, id: str, record: VmRecord) -> tuple[Vm, list[str]]:
         round = next((one for one in self._replica_store.rounds() if one.machine.id == id), None)
-        current = round is not None and round.node_name == record.node_name
+        # The holder may have changed without a quorum. Otherwise this is a former holder's leftover.
+        current = round and round.node_name == record.node_name and round.at > record.changed_at
         if round is None or not (current or record.holder == self._own.id):
             holder = record.holder != self._own.id and self._catalog.name_of(record.holder)
+            remedy = (
+                f"novacron vm recover {record.name} --on {holder}"
+                if holder
+                else f"bring {record.node_name} back, or import a backup of the VM"
+            )
+            if round is not None:
+                remedy += "; `novacron replica clone` makes a new VM from the older replica"
             raise VmUnavailableError(
                 f"{record.name} cannot run on {self._own.name}",
                 why="that node has no current replica of it",
-                remedy=f"novacron vm recover {record.name} --on {holder}"
-                if holder
-                else f"bring {record.node_name} back, or import a backup of the VM",
+                remedy=remedy,
             )
         # A round also carries the changes that were made without a quorum.
         vm = round.machine if round.at > record.changed_at else record.vm()

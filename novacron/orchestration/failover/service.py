@@ -108,6 +108,7 @@ class FailoverService:
             self._hosted,
             lambda: why_not(service),
             removed=lambda: service.network.members.removed,
+            vm_has_left=self._ownership.has_left,
         )
         self._fence.connect(engine)
         async with trio.open_nursery() as nursery:

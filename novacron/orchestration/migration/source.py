@@ -517,7 +517,7 @@ class MigrationSource:
             if task.cancelled:
                 metrics.MOVES.inc("cancelled")
                 with trio.CancelScope(shield=True):
-                    await self._take_back(arguments)
+                    await self._take_back(arguments, overrule=True)
             raise
         metrics.MOVES.inc("done" if taken else "failed")
         if taken:
@@ -536,9 +536,11 @@ class MigrationSource:
                 return (await WITHDRAW.call(self._peers, move.node, request)).taken
             await trio.sleep(RETRY_SECONDS)
 
-    async def _take_back(self, arguments: Settle) -> None:
-        # Above the generation that the destination may have given it.
-        generation = next_generation(self._inventory.machine(arguments.id).current_generation() + 1)
+    async def _take_back(self, arguments: Settle, *, overrule: bool = False) -> None:
+        """With *overrule* its generation exceeds any that the destination has given it. Never without need:
+        that also exceeds the generation of a `vm recover` while this node was off."""
+        vm = self._inventory.machine(arguments.id)
+        generation = next_generation(vm.current_generation() + 1) if overrule else vm.generation
         vm = await self._inventory.update(arguments.id, move=None, generation=generation)
         # Its QEMU may be gone by now, as after a restart of this host.
         stopped = arguments.stopped or vm.id not in self._power.guests

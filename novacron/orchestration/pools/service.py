@@ -13,9 +13,11 @@ from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.vm.errors import VmError
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, Pool, Pools, PoolUnavailableError
@@ -35,6 +37,7 @@ class PoolService:
         sharing: PoolSharing,
         proofs: SharingProofs,
         peers: Peers,
+        fence: Fence,
     ) -> None:
         self._pools = pools
         self._inventory = inventory
@@ -44,6 +47,7 @@ class PoolService:
         self._sharing = sharing
         self._proofs = proofs
         self._peers = peers
+        self._fence = fence
 
     async def views(self) -> list[JsonObject]:
         return [await self._view(pool) for pool in self._pools.all()]
@@ -135,7 +139,10 @@ class PoolService:
         return json.dumps([tasks, migrating, [one.id for one in self._inventory.unreadable]])
 
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
-        """Drop the orphans that another node may own, and images that are some disk's backing file."""
+        """Drop what another node may own, and images that are some disk's backing file."""
+        if pool.shared:
+            gone = {id for id in {one.owner for one in findings} if await self._may_have_left(id)}
+            findings = [one for one in findings if one.owner not in gone]
         unowned = [
             one
             for one in findings
@@ -151,6 +158,15 @@ class PoolService:
                 and await driver_for(self._pools, pool.name).image_users(one.file)
             }
         return [one for one in findings if one not in foreign]
+
+    async def _may_have_left(self, vm_id: str) -> bool:
+        """Then this node's record is outdated, and would make orphans of the VM's current overlays."""
+        try:
+            await self._fence.confirm_owner(vm_id)
+            self._fence.deadline(vm_id, vm_id)
+        except VmError:
+            return True
+        return False
 
     async def may_be_shared(self, pool: Pool) -> bool:
         """Also where vm.shared_pools omits the pool, or a node cannot tell."""

@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import time
 from functools import partial
 
 import pytest
@@ -9,10 +10,11 @@ import pytest
 from novacron.orchestration.catalog.records import TAKEOVERS
 from novacron.orchestration.catalog.settling import settle
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA
+from novacron.orchestration.migration.source import Settle
 from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, OfVm, TakeSnapshot
 from novacron.orchestration.vms.locks import locked_volume
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.spec import Taken
+from novacron.vm.spec import Move, Taken
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.hosts import MIB, create, disk_path, ended, failure, state, until
 from tests.orchestration.replicas import content, next_round, write
@@ -24,8 +26,8 @@ def cluster(new_data_directory, tmp_path):
     return partial(cluster_of, new_data_directory=new_data_directory, tmp_path=tmp_path)
 
 
-async def snapshot(parts, name):
-    request = TakeSnapshot(vm="db", name=name, memory=False)
+async def snapshot(parts, name, vm="db"):
+    request = TakeSnapshot(vm=vm, name=name, memory=False)
     await ended(parts, await parts.machines.snapshot(request, "test"))
 
 
@@ -121,6 +123,7 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         await snapshot(a.parts, "monday")
         later = await create(a.parts, "later", pool="team", start=False)
         await ended(a.parts, await a.parts.migration.migrate(MigrateVm(vm="moved", to="b"), "t"))
+        await snapshot(b.parts, "tuesday", "moved")
         await b.catalog.save_in_pool(b.parts.inventory.machine("moved").id)
         await b.knows(later)
         await a.stop()
@@ -128,6 +131,13 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         shutil.copy(tmp_path / "backup", a.host.root / "vm/state.db")
 
         await a.boot()
+        assert (await a.parts.pool_service.check("team", repair=True))["findings"] == []
+        moved = a.parts.inventory.machine("moved")
+        a.parts.fence.marked.add(moved.id)
+        await until(a.catalog.is_synchronized)
+        assert await a.failover._ownership.has_left(moved.id)
+        assert not await a.failover._ownership.has_left(db.id)
+        a.parts.fence.marked.clear()
         task = await a.parts.machines.delete(DeleteVm(vm="moved"), "test")
         assert (await failure(a.parts, task))["what"] == "moved is no longer on this node"
         await until(lambda: a.parts.inventory.machines[db.id].snapshots, "catching up")
@@ -183,6 +193,11 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         await a.stop()
         assert await b.failover._hosted.ranks(described, ["a"]) == {db.id: STOPPED_REPLICA}
 
+        record = b.catalog.view()[db.id]
+        moved_on = record.model_copy(update={"holder": "c", "changed_at": time.time()})
+        with pytest.raises(VmUnavailableError, match="no current replica"):
+            await b.failover.recovery._from_replica(db.id, moved_on)
+
         result = await b.recover("db", node_is_off=True)
         assert result["copied_at"]
         assert "no snapshots" in result["warning"]
@@ -219,6 +234,22 @@ async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
         assert "no quorum" in why
         await b.parts.admission.cordon("repair")
         assert all("b: it is cordoned" in why for _, why in await without_a({}))
+
+
+@pytest.mark.slow
+async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster):
+    async with cluster("ab") as (a, b):
+        db = await create(a.parts, "db", pool="team", start=False)
+        move = Move(id="move", node="b", node_name="b", state="leaving")
+        await a.parts.inventory.update(db.id, move=move)
+        await b.knows(db, lambda record: record.destination)
+        await a.stop()
+        await b.recover("db", node_is_off=True)
+
+        a.has_quorum = False
+        await a.boot()
+        await a.parts.migration._take_back(Settle(id=db.id, stopped=False))
+        assert await a.failover._ownership.successor(db.id) == "b"
 
 
 async def test_image_locks_return_once_the_old_qemu_has_released_them(host):
