@@ -85,6 +85,7 @@ async def start_over(service: Service, *, others_stay_off: bool) -> None:
         raise _refused("the shared state is not lost", "see `novacron cluster status`")
     if not answers and not service.outside:
         _check_no_copy(service, reports | {service.node_id: service.about()})
+        _check_others_follow(service, reports)
     if not others_stay_off:
         raise _refused(
             "if a node with the old state still runs, cut off from here, VMs would run twice",
@@ -129,17 +130,33 @@ def _check_no_copy(service: Service, reports: dict[str, About]) -> None:
             raise _refused(f"{service.name_of(node)} still has the shared state", "try again")
 
 
+def _check_others_follow(service: Service, reports: dict[str, About]) -> None:
+    """Voters ignore the list of an ordinary node, which would be left with a state of its own."""
+    keepers = service.keepers.current
+    holders = () if keepers is None else (*keepers.nodes, *keepers.copies)
+    if service.node_id in holders:
+        return
+    for node in holders:
+        if node in reports:
+            raise _refused(
+                "the other nodes accept a new state only from a voter",
+                f"run this command on {service.name_of(node)}",
+            )
+
+
 async def _begin_in_file(service: Service, reports: dict[str, About]) -> None:
     lists = (service.keepers.current, *(about.keepers for about in reports.values()))
     epoch = next_epoch(max((max(one.epoch, one.origin) for one in lists if one), default=0))
     entries = [*service.collections.records().items(), (STARTED_OVER, _unique())]
     embedded = service.embedded
-    if embedded is None:
-        embedded = EmbeddedState(service.state_file, service.directory)
-        await service.set_etcd_aside()
-        await embedded.open()
-    await embedded.begin_anew(epoch, entries)
-    await service.adopt_file(embedded, succession.recovered(epoch, "embedded", service.node_id))
+    # An interrupted command must not leave an empty file, which the next boot would take for the state.
+    with trio.CancelScope(shield=True):
+        if embedded is None:
+            embedded = EmbeddedState(service.state_file, service.directory)
+            await service.set_etcd_aside()
+            await embedded.open()
+        await embedded.begin_anew(epoch, entries)
+        await service.adopt_file(embedded, succession.recovered(epoch, "embedded", service.node_id))
 
 
 async def _begin_external(service: Service) -> None:

@@ -62,14 +62,8 @@ class KeeperList:
     def load(self) -> None:
         """Read the list of before the restart, and set ``state/`` aside if it is outdated. Blocks."""
         directory = self._directory
-        cluster, stored = succession.load(self._path)
-        if stored is not None and cluster not in self._clusters:
-            # This node has joined another one since. What it kept there would be the newer here.
-            kept = directory.quarantine(directory.state)
-            logger.warning("the state of the cluster that this node has left is in %s", kept)
-            stored = None
-        cluster, last = succession.load(directory.voter_list)
-        if last is None or last.engine == "external" or cluster not in self._clusters:
+        stored, last = self.discard_former_cluster()
+        if last is None or last.engine == "external":
             last = None
         elif supersedes(last, stored):
             # The list in state/ is written first, so it is older only if it was restored.
@@ -83,6 +77,24 @@ class KeeperList:
         self.current = stored
         if stored is not None and stored != last:
             self._store(stored)
+
+    def discard_former_cluster(self) -> tuple[Keepers | None, Keepers | None]:
+        """Set ``state/`` aside if this node has joined another cluster since: its list might be the newer
+        one here, and its members and tokens would spread. Blocks.
+
+        Returns the lists that remain in ``state/`` and ``pki/``. An external etcd leaves only the second.
+        """
+        directory = self._directory
+        cluster, stored = succession.load(self._path)
+        last_cluster, last = succession.load(directory.voter_list)
+        has_left = last is not None and last_cluster not in self._clusters
+        foreign = has_left if stored is None else cluster not in self._clusters
+        if foreign and directory.state.exists():
+            kept = directory.quarantine(directory.state)
+            logger.warning("the state of the cluster that this node has left is in %s", kept)
+        if has_left:
+            directory.voter_list.unlink()
+        return None if foreign else stored, None if has_left else last
 
     async def run(self) -> None:
         """Tell whoever comes, and all when there is news."""

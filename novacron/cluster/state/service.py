@@ -229,6 +229,7 @@ class Service:
         if self.settings.endpoints:
             self.outside = [EtcdEngine(member) for member in outside_members(self.settings)]
             self.in_cluster.set()
+            await trio.to_thread.run_sync(self.keepers.discard_former_cluster)
             await self.collections.open()
             return
         await trio.to_thread.run_sync(self.keepers.load)
@@ -507,10 +508,13 @@ class Service:
 
     async def adopt_file(self, embedded: EmbeddedState, keepers: Keepers) -> None:
         """Keep the state in *embedded* from now on, and not in etcd."""
-        self.embedded, self.file_epoch = embedded, keepers.epoch
-        await self.voter.unseat()
-        await self.keepers.adopt(keepers)
-        self.collections.reload()
+        with trio.CancelScope(shield=True):
+            async with self.growth_paused():
+                self.embedded, self.file_epoch = embedded, keepers.epoch
+                # The list first: after a crash, etcd's data is the only copy until the list names the file.
+                await self.keepers.adopt(keepers)
+                self.collections.reload()
+                await self.voter.unseat()
 
     async def found(self) -> None:
         """Move the state into an etcd of this node."""

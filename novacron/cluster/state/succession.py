@@ -24,13 +24,16 @@ def supersedes(offered: Keepers, known: Keepers | None) -> bool:
         return True
     if same_store(offered, known):
         return offered[:2] > known[:2]
-    if offered.began > known.began:
+    # Two nodes may begin a state in the same second; all nodes must then prefer the same one.
+    if (offered.began, offered.nodes) > (known.began, known.nodes):
         return _replaces(offered, known)
     return not _replaces(known, offered)
 
 
 def same_store(one: Keepers, other: Keepers) -> bool:
     """Whether both lists are of the same file or etcd cluster."""
+    if one.engine == other.engine == "embedded" and one.nodes != other.nodes:
+        return False
     return one.epoch == other.epoch or one.began == other.began
 
 

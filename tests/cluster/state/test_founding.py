@@ -3,28 +3,37 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
 
 from bench.servers.etcd import EtcdCluster
+from novacron.cluster.collections.local_copy import LocalCopy
 from novacron.cluster.state import founding
+from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateAwayError, VoterRefusedError, VoterRequiredError
 from novacron.cluster.state.etcd.engine import text
 from novacron.cluster.state.messages import (
     ABOUT,
     SEAT,
     Keepers,
+    Seating,
     about_body,
     pack,
     raise_failure,
     unpack,
 )
+from novacron.cluster.state.service import Service
 from novacron.cluster.state.status import describe
 from novacron.cluster.state.store import STARTED_OVER, Revision
-from novacron.cluster.state.succession import continued, founded, recovered, supersedes
+from novacron.cluster.state.succession import continued, founded, load, recovered, save, supersedes
+from novacron.cluster.state.voters.process import Voter
 from novacron.cluster.state.voters.recovery import recover
+from novacron.config.dwcp import AssSettings
+from novacron.data_directory import DataDirectory
 from tests.cluster.state.nodes import StateNode, state_nodes
 from tests.network.conftest import until
 
@@ -62,6 +71,8 @@ AGAIN = founded(200, "a")
         (moved(recovered(300, "embedded", "b"), 310), LIVE),
         (Keepers(300, 0, "etcd", ("c",)), LIVE),
         (moved(LIVE, 300), LIVE),
+        # On two nodes in the same second.
+        (recovered(300, "embedded", "b"), recovered(300, "embedded", "a")),
     ],
 )
 def test_which_voter_list_counts(winner: Keepers, loser: Keepers) -> None:
@@ -89,6 +100,8 @@ async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> 
             await first.service.store.get("c/things/a", within=0.3)
         assert "--start-over" in first.service.trouble
         assert "--start-over" in (await describe(first.service))["why"]
+        with pytest.raises(VoterRefusedError, match="only from a voter"):
+            await founding.start_over(second.service, others_stay_off=True)
         with pytest.raises(VoterRefusedError, match="would run twice"):
             await founding.start_over(first.service, others_stay_off=False)
         await founding.start_over(first.service, others_stay_off=True)
@@ -137,6 +150,61 @@ async def check_a_non_voter_changes_no_voters(voter: StateNode, other: StateNode
         raise_failure(unpack(await session.request(SEAT, pack({"seating": None}), within=60)))
     with pytest.raises(VoterRequiredError):
         await other.service.store.put("cluster/keepers", b"[]")
+
+
+@pytest.mark.parametrize("endpoints", [(), ("http://127.0.0.1:1",)], ids=["file", "external"])
+async def test_records_of_a_former_cluster_are_set_aside(
+    tmp_path: Path, endpoints: tuple[str, ...]
+) -> None:
+    async with state_nodes(tmp_path, 1) as (node,):
+        directory = DataDirectory(tmp_path / "moved")
+        save(directory.voter_list, "another cluster", Keepers(100, 0, "external", ()))
+        copy = LocalCopy(directory.state / "collections.db")
+        copy.save({"c/members/former": b"{}"})
+        copy.close()
+        settings = AssSettings(port=0, endpoints=endpoints)
+        # Opened only: it connects to nothing.
+        service = Service(node.id, node.trust.security, node.trust.network, settings, directory, "")
+        await service.open()
+        await service.close()
+        assert not service.collections.records()
+        assert not directory.voter_list.exists()
+
+
+async def test_an_interrupted_start_over_leaves_no_empty_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with state_nodes(tmp_path, 1) as (node,):
+        service = node.service
+        begin_anew = EmbeddedState.begin_anew
+
+        async def interrupt(*arguments: Any) -> None:
+            command.cancel()
+            await begin_anew(*arguments)
+
+        async def unseat() -> None:
+            # A crash from here on must find the list that names the file.
+            assert load(service.directory.voter_list)[1] == service.keepers.current is not None
+
+        monkeypatch.setattr(EmbeddedState, "begin_anew", interrupt)
+        monkeypatch.setattr(service.voter, "unseat", unseat)
+        with trio.CancelScope() as command:
+            await founding._begin_in_file(service, {})
+        assert await service.store.get(STARTED_OVER) is not None
+
+
+async def test_etcd_forgets_the_other_members_at_one_start_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with state_nodes(tmp_path, 1) as (node,), trio.open_nursery() as nursery:
+        voter = Voter(DataDirectory(tmp_path), node.id, node.trust.security, lambda: None)
+        await voter.seat(Seating("", "", False, 1))
+        starts: list[bool] = []
+        monkeypatch.setattr(voter, "_live", lambda alone: starts.append(alone) or "it has ended")
+        nursery.start_soon(partial(voter.run, alone=True))
+        await until(lambda: len(starts) >= 2)
+        await voter.stop()
+        assert starts[:2] == [True, False]
 
 
 @pytest.mark.slow

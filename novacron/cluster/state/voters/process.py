@@ -169,6 +169,8 @@ class Voter:
                     said = await trio.to_thread.run_sync(self._live, alone, limiter=_THREADS)
                 except (OSError, StateError) as exc:
                     said = str(exc)
+                # Once only: if the recovery is interrupted, other members may have joined by the next start.
+                alone = False
                 await self.member.aclose()
                 if trio.current_time() - began > STABLE_AFTER_SECONDS:
                     self._failure = ""
