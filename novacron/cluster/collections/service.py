@@ -61,6 +61,7 @@ class Collections:
         self._reload_subscribers: list[Callable[[], None]] = []
         self._unsaved: set[str] = set()
         self._save_all = False
+        self._save_failure = ""
         self._save_wanted = trio.Event()
         self._publications: dict[str, Callable[[], Any]] = {}
         self._publish_wanted = trio.Event()
@@ -290,8 +291,11 @@ class Collections:
         except OSError as exc:
             # With the next change. A full disk must not stop the node from following the state.
             self._save_all = True
-            if not everything:
+            if str(exc) != self._save_failure:
                 logger.warning("cannot save the copy of the shared state: %s", exc)
+            self._save_failure = str(exc)
+        else:
+            self._save_failure = ""
 
     async def _publish_always(self) -> None:
         while True:
