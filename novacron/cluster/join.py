@@ -22,7 +22,7 @@ from novacron.security.pki import inspection, join_journal, trust_bundle
 from novacron.security.pki.join_journal import Asked, Granted
 from novacron.security.pki.join_tokens import JoinTokenText
 from novacron.security.pki.joined_material import check_granted, read_joined
-from novacron.security.pki.ledger import Ledger
+from novacron.security.pki.ledger import Ledger, key_holders
 from novacron.security.pki.names import MOST_NAMES, canonical_name, certificate_names, is_usable
 from novacron.security.pki.requests import make_request
 from novacron.security.pki.revocations import check_list
@@ -98,7 +98,7 @@ def join(
         done = earlier_outcome(directory, token, now())
         if done is not None:
             return done._replace(set_aside=had_authority)
-        _check_no_dependents(directory, force, now())
+        _check_no_dependents(directory, token.authority, force, now())
         node_id = identity(directory, settings.system.node_id, now())
         wanted = certificate_names(
             settings.network.listen_address,
@@ -194,13 +194,17 @@ def _check_left(
     )
 
 
-def _check_no_dependents(directory: DataDirectory, force: bool, now: float) -> None:
+def _check_no_dependents(directory: DataDirectory, authority: str, force: bool, now: float) -> None:
     if not (directory.pki / "ca.key").exists():
         return
     entries = Ledger(directory).read()
     others = {entry.node_id for entry in entries if entry.live(now)}
     with contextlib.suppress(ValueError):
         others.discard(decode_identity(read_file(directory.identity) or b""))
+    # The first node rejoins its own cluster, in which voters have the key too.
+    holders = others & key_holders(entries, now)
+    if any(entry.node_id in holders and entry.authority == authority for entry in entries):
+        return
     if others and not force:
         raise LivedNodeError(
             "this node holds an authority that others live by",
