@@ -21,6 +21,7 @@ from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.cluster.errors import AuthorityUnreachableError, TrustMessageError
 from novacron.cluster.messages import ISSUED, IssuedRecord, pack, unpack
 from novacron.cluster.state.errors import StateError
+from novacron.cluster.token_lookups import LookupLimit
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.record import Record
@@ -145,6 +146,7 @@ class RecordExchange:
         self._issuers = issuers
         self._woken = trio.Event()
         self._merging = trio.Lock()
+        self._lookups = LookupLimit("the shared state")
         self.failure = ""
         """Why this node's files and the shared state are not merged, unless for lack of a quorum."""
 
@@ -252,17 +254,19 @@ class RecordExchange:
             shared = shared._replace(reports={**shared.reports, material.node_id: own})
         return merge_into_files(self._security.issuer(), shared)
 
-    async def fetch_token(self, secret: str) -> None:
+    async def fetch_token(self, secret: str, source: str) -> None:
+        """The caller, at the address *source*, is not authenticated yet: so the lookups are limited."""
         id = id_of(secret)
         if id is None or not self._shares() or self._security.join_tokens.find(id):
             return
-
-        async def fetch() -> None:
-            record, _ = await self._service.collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
-            if record is not None:
-                await self.merge()
-
-        await self._try(fetch)
+        collections = self._service.collections
+        try:
+            with self._lookups.admit(source):
+                record, _ = await collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
+                if record is not None:
+                    await self.merge()
+        except NovaCronError as exc:
+            logger.debug("the join token %s is not looked up: %s", id, exc)
 
     async def claim_token(self, id: str, node_id: str, key: str) -> None:
         """Use the token up for *key* in the whole cluster, and note that in this node's file.

@@ -187,10 +187,10 @@ class Trust(ObservableComponent):
         """See :meth:`Admission.revoke`."""
         return await (await self.admission()).revoke(target, reason)
 
-    async def fetch_join_token(self, secret: str) -> None:
+    async def fetch_join_token(self, secret: str, source: str) -> None:
         """Before *secret* is checked: another voter may have made that token a moment ago."""
         if self._records is not None:
-            await self._records.fetch_token(secret)
+            await self._records.fetch_token(secret, source)
 
     async def describe_authority(self) -> JsonObject:
         """The nodes that hold the CA key, and what their loss would mean."""

@@ -75,7 +75,7 @@ class Node(TrustNode):
     async def admit(self, token: str, number: int, *names: str) -> tuple[Grant, list[str]]:
         """What the API does with a join request."""
         secret = token.rpartition("_")[0]
-        await self.trust.fetch_join_token(secret)
+        await self.trust.fetch_join_token(secret, "127.0.0.1")
         principal = self.security.join_tokens.authenticate(secret)
         admission = await self.trust.admission()
         request = request_for(node_id(number), *names)

@@ -220,7 +220,7 @@ class Gate:
                     remedy="send Authorization: Bearer TOKEN",
                 )
             if secret.startswith("ncj_"):
-                return await self._authenticate_joining(secret.strip())
+                return await self._authenticate_joining(secret.strip(), call.source)
             principal = self._security.tokens.authenticate(secret.strip())
             if principal is None:
                 in_state = secret.lstrip().startswith(STATE_PREFIX)
@@ -251,9 +251,9 @@ class Gate:
             remedy="send Authorization: Bearer TOKEN; `novacron token create` makes one",
         )
 
-    async def _authenticate_joining(self, secret: str) -> Principal:
+    async def _authenticate_joining(self, secret: str, source: str) -> Principal:
         if self._services.trust is not None:
-            await self._services.trust.fetch_join_token(secret)
+            await self._services.trust.fetch_join_token(secret, source)
         try:
             return self._security.join_tokens.authenticate(secret)
         except DeniedError as exc:
