@@ -112,7 +112,7 @@ class JoinedMaterial(MaterialSource):
             # Half of the time to renew it has passed, and nobody would.
             self.warnings.append(
                 f"The node's certificate expires at {documents.to_text(found.not_after)}, and no peer "
-                "has renewed it yet: the authority's node has to be reached, by way of network.seeds."
+                "has renewed it yet: a node with the CA key has to be reached, by way of network.seeds."
             )
         return found
 
