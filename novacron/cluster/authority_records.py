@@ -364,7 +364,9 @@ class RecordExchange:
         horizon = self._security.now() - 31 * 86400.0
         certificates = collections.view(CERTIFICATES)
         expired = [serial for serial, one in certificates.items() if one.not_after < horizon]
-        keys: list[tuple[Collection[Any], str]] = [(CERTIFICATES, serial) for serial in expired]
+        keys: list[tuple[Collection[Any], str]] = [
+            (CERTIFICATES, serial) for serial in expired if serial not in local.certificates
+        ]
         keys += [
             (JOIN_TOKENS, id)
             for id, token in collections.view(JOIN_TOKENS).items()

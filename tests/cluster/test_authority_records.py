@@ -74,6 +74,19 @@ def test_a_renewal_does_not_escape_the_revocation_of_its_node(
     assert latest.serial not in nodes[0].revoked
 
 
+def test_a_rejoin_is_remembered_as_long_as_the_revocation_before_it(
+    nodes: tuple[TrustNode, TrustNode],
+) -> None:
+    """The revoked certificate was issued when `security.certificate_days` was higher."""
+    issuer = nodes[0].security.issuer()
+    now, day = issuer.now(), 86400.0
+    entry = issuer.own_entry()._replace(node_id=THIRD, token="a join", reason="unspecified")
+    revoked = entry._replace(serial="1", revoked=now - 70 * day, node_revoked=True)
+    rejoin = entry._replace(serial="2", not_after=now - 40 * day)
+    issuer.ledger.write([revoked, rejoin, entry._replace(serial="3", token=None)])
+    assert merge_into_files(issuer, AuthorityRecords()).certificates["3"].live(now)
+
+
 def test_a_voter_revokes_the_first_node(nodes: tuple[TrustNode, TrustNode]) -> None:
     first, voter = (node.security.issuer() for node in nodes)
     exchange(first, voter)

@@ -83,6 +83,18 @@ def key_holders(entries: Sequence[Issued], now: float) -> set[str]:
     return {node_id for node_id, entry in newest.items() if entry.holder}
 
 
+def worth_keeping(entries: Collection[Issued], now: float) -> list[Issued]:
+    """Without those that have long expired. A revoked node's rejoin stays as long as its revocation,
+    which would otherwise apply to its renewals again."""
+    horizon = now - KEEP_EXPIRED
+    revoked = {one.node_id for one in entries if one.node_revoked and one.not_after > horizon}
+    return [
+        one
+        for one in entries
+        if one.not_after > horizon or (one.token is not None and one.node_id in revoked)
+    ]
+
+
 class Ledger:
     """Every method blocks on the disk."""
 
@@ -125,6 +137,5 @@ class Ledger:
         Raises:
           StorageFailedError: it is as it was.
         """
-        horizon = self._now() - KEEP_EXPIRED
-        kept = [entry._asdict() for entry in entries if entry.not_after > horizon]
+        kept = [entry._asdict() for entry in worth_keeping(entries, self._now())]
         write_document(self.path, {"version": 1, "issued": kept})

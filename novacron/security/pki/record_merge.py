@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from novacron.record import Record
 from novacron.security.pki.issuer import Issuer
 from novacron.security.pki.join_tokens import JoinToken
-from novacron.security.pki.ledger import KEEP_EXPIRED, Issued
+from novacron.security.pki.ledger import Issued, worth_keeping
 from novacron.security.pki.revocations import RevocationList, Revoked
 from novacron.security.pki.rotation_status import NodeReport, RotationStatus
 from novacron.security.pki.trust_bundle import SETTLED
@@ -53,10 +53,7 @@ def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
         # The first node issues its own outside the ledger, and the others must be able to revoke it.
         own = issuer.own_entry()
         merged.setdefault(own.serial, own)
-        entries = sorted(
-            (entry for entry in merged.values() if entry.not_after > now - KEEP_EXPIRED),
-            key=lambda entry: entry.issued,
-        )
+        entries = sorted(worth_keeping(merged.values(), now), key=lambda entry: entry.issued)
         entries = _revoke_late_renewals(entries, now)
         if entries != before:
             issuer.ledger.write(entries)
