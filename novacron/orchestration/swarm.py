@@ -190,7 +190,7 @@ class Swarm:
             self.replication,
             parts.sharing_proofs,
             settings,
-            self.catalog.name_of,
+            self.catalog,
         )
         ownership = Ownership(
             self.catalog,

@@ -197,11 +197,10 @@ def _plan(
         elif key in live:
             continue
         elif key.startswith(_VMS):
-            # That its node is gone spares `vm recover` the question whether the VM runs. It may by now.
+            # That its node lacks it spares `vm recover` the question whether it runs. It may by now.
             vm = _fields(value)
-            puts.append(
-                Put(key, json.dumps(vm | {"lost": ""}).encode() if vm.get("lost") else value)
-            )
+            cleared = json.dumps(vm | {"missing": False}).encode()
+            puts.append(Put(key, cleared if vm.get("missing") else value))
         elif key.startswith(_GRANT_NOTHING) or not key.startswith(VOTERS_ONLY_PREFIX):
             puts.append(Put(key, value))
     return puts, tokens_left_out

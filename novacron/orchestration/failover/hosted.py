@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import shutil
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -14,6 +14,7 @@ from pydantic import Field, ValidationError
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords
 from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence, mark_record
 from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
@@ -110,9 +111,9 @@ class HostedMachines:
         replication: Replication,
         proofs: SharingProofs,
         settings: OrchestrationSettings,
-        name_of: Callable[[str], str],
+        catalog: Catalog,
     ) -> None:
-        self._name_of = name_of
+        self._catalog = catalog
         self._records = records
         self._events = events
         self._pools = pools
@@ -195,7 +196,7 @@ class HostedMachines:
             state = now.get(node, "back")
             if state == self._noticed.get(node):
                 continue
-            name = self._name_of(node)
+            name = self._catalog.name_of(node)
             self._events.publish("node", node, name, state=state)
             if state == "lost":
                 log.warning("a node is lost: its machines start on others", extra={"peer": name})
@@ -239,9 +240,12 @@ class HostedMachines:
 
     async def _record(self, described: Description, lost: str, replica_at: float | None) -> None:
         vm = described.machine
-        update: dict[str, object] = {"generation": next_generation(vm.current_generation())}
+        # A node whose clock is ahead may have taken it since it was described, and failed to start it.
+        record = self._catalog.view().get(vm.id)
+        generation = max(vm.current_generation(), record.generation if record else 0)
+        update: dict[str, object] = {"generation": next_generation(generation)}
         if lost:
-            name = self._name_of(lost)
+            name = self._catalog.name_of(lost)
             update["taken"] = Taken(
                 node=lost, node_name=name, at=time.time(), replica_at=replica_at
             )

@@ -84,7 +84,7 @@ class StrandedVms:
                 id: record
                 for id, record in records.items()
                 if is_meant(reference, {"id": id, "name": record.name})
-                and (node.lower() == record.node_name.lower() or record.node.startswith(node))
+                and _is_node(node, record.node, record.node_name)
             }
 
         seen = self._peers.sees()
@@ -93,10 +93,8 @@ class StrandedVms:
             return None
         neighbours = await self._neighbours.look()
         found = matching(self._records(neighbours, by_session=live_first))
-        if live_first and not node:
-            listed = (vm for one in neighbours if one.state == "answers" for vm in one.machines)
-            if any(is_meant(reference, vm) for vm in listed):
-                return None
+        if live_first and self._is_live(reference, node, neighbours):
+            return None
         if len(found) > 1:
             places = sorted(f"{one.name}@{one.node_name}" for one in found.values())
             raise VmInvalidError(
@@ -105,6 +103,18 @@ class StrandedVms:
                 remedy="name one of them so, or by its id",
             )
         return next(iter(found), None)
+
+    def _is_live(self, reference: str, node: str, neighbours: Sequence[Neighbour]) -> bool:
+        """Also with a *node*: a reinstalled host has the name of the one whose VMs are stranded."""
+        own = self._neighbours.own
+        if _is_node(node, own.id, own.name) and self._inventory.matching(reference):
+            return True
+        return any(
+            is_meant(reference, vm)
+            for one in neighbours
+            if one.state == "answers" and _is_node(node, one.node.id, one.node.name)
+            for vm in one.machines
+        )
 
     async def identify(self, reference: str) -> str:
         """The id of any VM of the cluster, a stranded one first. Raises VmNotFoundError, VmInvalidError."""
@@ -211,6 +221,10 @@ class StrandedVms:
         return ""
 
     def _remedy(self, record: VmRecord) -> str:
+        if record.obstacle and record.missing:
+            return (
+                f"import a backup, and unlist this one: novacron vm recover {record.name} --forget"
+            )
         if record.obstacle:
             return f"bring {record.node_name} back; no other node can run it: {record.obstacle}"
         target = (record.replicated and self._catalog.name_of(record.holder)) or "NODE"
@@ -223,3 +237,8 @@ class StrandedVms:
         if self._catalog.is_removed(record.node):
             return "was removed"
         return "has no record of it" if record.missing else "does not answer"
+
+
+def _is_node(reference: str, id: str, name: str) -> bool:
+    """An empty *reference* means any node."""
+    return reference.lower() == name.lower() or id.startswith(reference)

@@ -17,7 +17,7 @@ from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
 
 SAVED = {
-    "c/vms/gone": b'{"node": "a", "lost": "node-removed"}',
+    "c/vms/gone": b'{"node": "a", "missing": true}',
     "c/vms/moved": b'{"node": "a"}',
     "c/images/large": os.urandom(3000),
     "c/trust/revocations/1f": b"{}",
@@ -81,7 +81,7 @@ async def test_a_restore_adds_missing_records_in_a_new_epoch(
         other.collections.subscribe_reload(lambda: reloads.append(None))
         await restore(voter, data, with_tokens=True)
         kept = ("c/images/large", "c/trust/revocations/1f", "c/trust/api-tokens/missed")
-        gone = {"c/vms/gone": json.dumps({"node": "a", "lost": ""}).encode()}
+        gone = {"c/vms/gone": json.dumps({"node": "a", "missing": False}).encode()}
         assert await content(other) == SINCE | gone | {key: SAVED[key] for key in kept}
         assert (await other.store.put("c/images/later", b"")).epoch > before.epoch
         await until(lambda: reloads and "c/images/later" in voter.collections.records())

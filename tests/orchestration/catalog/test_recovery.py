@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
-from novacron.orchestration.catalog.records import TAKEOVERS
+from novacron.orchestration.catalog.records import TAKEOVERS, VMS
 from novacron.orchestration.catalog.settling import settle
-from novacron.orchestration.failover.hosted import STOPPED_REPLICA
+from novacron.orchestration.failover.hosted import STOPPED_REPLICA, Description
 from novacron.orchestration.migration.source import Settle
 from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, OfVm, TakeSnapshot
 from novacron.orchestration.vms.locks import locked_volume
@@ -71,6 +71,16 @@ async def test_records_follow_their_vms_and_outlive_the_node(cluster):
             await a.recover("web", node_is_off=True)
         await a.recover("web@b", node_is_off=True, forget=True)
         assert list(await a.stranded()) == ["db"]
+
+        # As if a were that host after a reinstallation, with a new VM of the same name.
+        former = {"node_name": "a", "generation": 2**50}
+        collections = a.service.collections
+        await collections.update(VMS, db.id, lambda record: record.model_copy(update=former))
+        a.parts.inventory.cache(db.model_copy(update={"id": web.id, "pool": "local", "disks": ()}))
+        assert await a.failover.stranded.find("db", "a") is None
+        assert await a.failover.stranded.identify("db@a") == db.id
+        await a.failover._hosted.adopt(db.id, Description(machine=db).encode(), "")
+        assert a.parts.inventory.machines[db.id].generation > 2**50
 
 
 async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
