@@ -1,0 +1,24 @@
+"""Runs of the cluster's state machine. Most of the time is waiting."""
+
+from __future__ import annotations
+
+import secrets
+
+import pytest
+
+from tests.lab.privilege import needs_lab
+from tests.model.cluster.__main__ import run
+from tests.sampling import soak_only
+
+pytestmark = [needs_lab, pytest.mark.slow]
+
+
+def test_a_short_seeded_run_has_one_writer_and_loses_no_vm() -> None:
+    run(first_seed=1, faults=3, only=[])
+
+
+@soak_only
+@pytest.mark.timeout(4 * 3600)
+@pytest.mark.parametrize("part", range(2))
+def test_a_long_run_on_a_fresh_seed_has_one_writer_and_loses_no_vm(part: int) -> None:
+    run(first_seed=secrets.randbelow(10**9), faults=100, only=[])
