@@ -82,9 +82,15 @@ class ImageCatalog:
         self._connected.set()
         return self.collections
 
+    @property
+    def is_connecting(self) -> bool:
+        """Whether this node is in a cluster whose state does not run here yet."""
+        state = self._state
+        return state is not None and self.collections is None and not state.is_standalone
+
     async def connected(self) -> Collections | None:
         """:attr:`collections`, after a short wait if the state is just starting."""
-        if self._state is not None and self.collections is None and not self._state.is_standalone:
+        if self.is_connecting:
             with trio.move_on_after(STATE_TIMEOUT_SECONDS):
                 await self._connected.wait()
         return self.collections

@@ -81,7 +81,10 @@ class ImageDeletion:
         image = self._inventory.image(reference)
         file = self._catalog.file(image)
         shared = self._pools.get(image.pool).shared or (file is not None and bool(file.pool_id))
-        if await self._catalog.connected() is None or not shared:
+        await self._catalog.connected()
+        # While the state is starting, other nodes may be using a shared file all the same.
+        alone = not (self._catalog.is_connecting and self._peers.all())
+        if not shared or (self._catalog.collections is None and alone):
             return await self._local.delete(image.id)
         found = await self._survey.ask(principal)
         if copies := [copy for copy in found.copies if copy.image.id == image.id]:

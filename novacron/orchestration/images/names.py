@@ -50,16 +50,24 @@ class ClusterImageNames:
             if image.name.lower() == name.lower() and not self._is_adopted(image, pool):
                 raise _taken_here(image)
 
-    def imported_already(self, image: Image) -> Image | None:
-        for known in self._inventory.images.values():
+    async def imported_already(self, image: Image) -> Image | None:
+        for known in list(self._inventory.images.values()):
             same = (known.name.lower(), known.sha256, known.kind) == (
                 image.name.lower(),
                 image.sha256,
                 image.kind,
             )
-            if same and self._is_adopted(known, image.pool):
+            if same and self._is_adopted(known, image.pool) and await self._stays(known):
                 return known
         return None
+
+    async def _stays(self, image: Image) -> bool:
+        """Whether it is certain that *image* is not being deleted, which this node may not have heard yet."""
+        try:
+            file = (await self._catalog.read(image.sha256)).files.get(image.id)
+        except StateError:
+            return False
+        return file is not None and file.state == "ready" and not self._catalog.is_held(image)
 
     def _is_adopted(self, image: Image, pool: str) -> bool:
         file = self._catalog.file(image)
@@ -119,6 +127,10 @@ class ClusterImageNames:
             hashes = {sha256 for sha256, one in view.items() if key in one.names()}
             hashes |= {claim.sha256} if claim else set()
             current = {one: await self._catalog.read(one) for one in hashes - {image.sha256}}
+            if current:
+                # After the records: an import that has ended since the nodes were asked is "ready" in
+                # them, and would count as deleted because its node did not list it.
+                listed = await self._catalog.ask_hosts()
             contents = ChainMap({image.sha256: content}, current, dict(view))
             copies = self._catalog.copies(listed, contents=contents, importing=True)
             if rivals := _rivals(image, copies):

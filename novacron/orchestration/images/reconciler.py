@@ -25,6 +25,7 @@ from novacron.orchestration.images.records import (
     MountedPool,
     NodePools,
 )
+from novacron.orchestration.images.uses import ImageUses
 from novacron.orchestration.vms.images import ImageInUseError, Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.spec import Image
@@ -42,8 +43,14 @@ LONGEST_RETRY_SECONDS: Final = 8.0
 
 class ImageReconciler:
     def __init__(
-        self, inventory: Inventory, pools: Pools, local: Images, catalog: ImageCatalog
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        local: Images,
+        catalog: ImageCatalog,
+        uses: ImageUses,
     ) -> None:
+        self._uses = uses
         self._inventory = inventory
         self._pools = pools
         self._local = local
@@ -206,6 +213,9 @@ class ImageReconciler:
                 await self._local.delete(id)
             elif image is not None or own in file.nodes:
                 await self._local.release(image or file.image)
+            elif file.pool_id and (users := self._inventory.users(id)):
+                # A VM was taken over after this node had released the image.
+                raise ImageInUseError.of(file.image.name, users)
             if own in file.nodes:
                 left = await self._catalog.change(sha256, partial(self._leave, id))
                 if id not in left.files:
@@ -229,7 +239,8 @@ class ImageReconciler:
         if pool := await self._mounted(file.pool_id):
             image = file.image.model_copy(update={"pool": pool.name})
             async with self._pools.changing(pool):
-                if users := await self._local.backing_users(image):
+                users = [use.user for use in self._uses.recoverable() if image.id in use.images]
+                if users := users or list(await self._local.backing_users(image)):
                     raise ImageInUseError.of(image.name, users)
                 await images.remove(pool, image.id)
             await self._catalog.change(image.sha256, forget)

@@ -16,7 +16,7 @@ from novacron.orchestration.images.survey import ImageSurvey
 from novacron.orchestration.images.uses import VM, ImageUses
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.images import Images
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class ClusterImages:
         self._events = events
         self._uses = uses
         self.catalog = catalog
-        self.reconciler = ImageReconciler(inventory, pools, local, catalog)
+        self.reconciler = ImageReconciler(inventory, pools, local, catalog, uses)
         self.survey = ImageSurvey(inventory, catalog, uses, forwarder)
         self.deletion = ImageDeletion(
             inventory, pools, local, catalog, self.reconciler, self.survey, forwarder, peers
@@ -71,14 +71,20 @@ class ClusterImages:
             for event in self._events.since(position, "vm,image", None):
                 if event.kind == "vm":
                     self._uses.changed(VM, event.subject)
+                    # A VM that was taken over cancels the deletion of an image that was released here.
+                    if vm := self._inventory.machines.get(event.subject):
+                        for id in filter(None, images_of(vm)):
+                            if id not in self._inventory.images:
+                                self._outdate_file(id)
                 elif image := self._inventory.images.get(event.subject):
                     self.catalog.outdate(image.sha256)
                 else:
-                    contents = self.catalog.view(IMAGES).items()
-                    self.catalog.outdate(
-                        *(key for key, one in contents if event.subject in one.files)
-                    )
+                    self._outdate_file(event.subject)
             position = self._events.number - 1
+
+    def _outdate_file(self, image_id: str) -> None:
+        contents = self.catalog.view(IMAGES).items()
+        self.catalog.outdate(*(key for key, one in contents if image_id in one.files))
 
     def pool_nodes(self, pool_id: str | None) -> list[str]:
         """The names of the nodes that have the pool with this identity, which is one of this node."""

@@ -68,11 +68,14 @@ class ImageSurvey:
             for id in use.images:
                 if not user.is_vm or (use.node, id) not in known:
                     users.setdefault(id, set()).add(user)
-        for use in self._uses.recoverable():
-            user = User(use.user, Node(use.node, use.node_name), recoverable=True)
-            for id in use.images:
-                users.setdefault(id, set()).add(user)
-        return Found(self._catalog.copies(listed), users, {node.id for node in listed})
+        answered = {node.id for node in listed}
+        silent = self._catalog.members() - answered - {self._catalog.own.id}
+        for uses, lost in ((self._uses.recoverable(), True), (self._uses.of_silent(silent), False)):
+            for use in uses:
+                user = User(use.user, Node(use.node, use.node_name), recoverable=lost)
+                for id in use.images:
+                    users.setdefault(id, set()).add(user)
+        return Found(self._catalog.copies(listed), users, answered)
 
     def group(self, reference: str, found: Found) -> list[Copy]:
         """All copies of the image that *reference* means. Raises VmNotFoundError, VmInvalidError."""

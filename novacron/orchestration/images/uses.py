@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.records import IMAGE_USES, ImageUse
 from novacron.orchestration.vms.inventory import Inventory, images_of
@@ -66,9 +66,18 @@ class ImageUses:
 
     def recoverable(self) -> list[ImageUse]:
         """The VMs that no node answers for any more, and that ``vm recover`` can still bring back."""
-        members, found = self._catalog.members(), []
+        members = self._catalog.members()
+        return self._in_vm_catalog(lambda record: record.missing or record.node not in members)
+
+    def of_silent(self, nodes: set[str]) -> list[ImageUse]:
+        """The VMs of these nodes that another can take over. Their own records may be gone: the
+        destination of a migration whose source dies deletes the one that it has written."""
+        return self._in_vm_catalog(lambda record: record.node in nodes and not record.missing)
+
+    def _in_vm_catalog(self, wanted: Callable[[VmRecord], bool]) -> list[ImageUse]:
+        found = []
         for record in self._catalog.view(VMS).values():
-            if (record.missing or record.node not in members) and not record.obstacle:
+            if wanted(record) and not record.obstacle:
                 # As text, which also works for the spec of a later release.
                 images = tuple(_ID.findall(json.dumps(record.spec)))
                 found.append(

@@ -93,7 +93,7 @@ class ImageNames(Protocol):
     def check(self, name: str, pool: str) -> None:
         """Raises VmConflictError: no import into *pool* can have this name, whatever its content."""
 
-    def imported_already(self, image: Image) -> Image | None:
+    async def imported_already(self, image: Image) -> Image | None:
         """The same image, if another node has imported it into the same shared pool."""
 
     def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
@@ -306,7 +306,7 @@ class Images:
                 sha256=task.sha256,
                 id=task.id,
             )
-        if known := self._names.imported_already(image):
+        if known := await self._names.imported_already(image):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
             await context.commit(result=_result(known))
             return

@@ -17,6 +17,7 @@ from novacron.orchestration.vms.views import summary
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
+from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image, Vm, new_id
 from novacron.vm.storage import images
 from novacron.vm.storage.incoming import receive
@@ -88,11 +89,11 @@ class Imports:
         # Unpacking takes long: the name may have been taken meanwhile.
         await self._admission.admit(vm, Purpose.IMPORT)
         new_images = []
-        duplicates = []
+        duplicates = {}
         for image in unpacked_images:
             if (known := self._same_content(image, pool)) is not None:
                 vm = with_image(vm, image.id, known)
-                duplicates.append(image.id)
+                duplicates[image.id] = known
             else:
                 new_images.append(image)
         for id in duplicates:
@@ -102,6 +103,14 @@ class Imports:
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
                 for image in new_images
             ]
+            # Nothing has kept them while the names were reserved.
+            for reused in duplicates.values():
+                if reused.id not in self._inventory.images:
+                    raise VmConflictError(
+                        f"cannot import {vm.name}",
+                        why=f"the image {reused.name}, which it was to use, was deleted meanwhile",
+                        remedy="import it again",
+                    )
             await task.commit(
                 *map(self._inventory.image_changes, named),
                 self._inventory.to_record(vm),

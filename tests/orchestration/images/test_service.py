@@ -1,5 +1,7 @@
 """Images are the cluster's: their names, the shared pools, and their uses on every node."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -151,6 +153,23 @@ async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open
         assert (await imported(b, "", b"4"))["name"] == "image-2"
 
 
+async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        ask_hosts = b.image_catalog.ask_hosts
+
+        async def overtaken():
+            b.image_catalog.ask_hosts = ask_hosts
+            before = await ask_hosts()
+            await imported(a, "base")
+            await until(lambda: states(b) == ["ready"])
+            return before
+
+        b.image_catalog.ask_hosts = overtaken
+        task = await b.tasks.ended((await start_import(b, "base", b"2")).id)
+        assert task.error["why"] == "it has another content, on a"
+
+
 async def test_duplicates_of_an_older_release_stay_reachable(open_site):
     async with open_site() as site:
         first = await imported(await site.start("a", older=True), "base", b"1", pool="team")
@@ -209,6 +228,83 @@ async def test_a_recoverable_vm_of_a_removed_node_keeps_its_image(open_site):
         await a.image_catalog.collections.update(VMS, box.id, lambda old: None)
         await deleted(a, "setup")
         assert files(a, "team") == []
+
+
+async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        await imported(b, "setup", kind="iso", pool="team")
+        box = await created(b, "box", iso="setup", pool="team")
+        collections = a.image_catalog.collections
+        await until(lambda: a.inventory.images and collections.view(IMAGE_USES))
+        await site.stop("b")
+        # As the destination of an interrupted migration leaves it.
+        await collections.update(IMAGE_USES, f"vm/{box.id}", lambda old: None)
+        record = VmRecord(name="box", node="b", node_name="b", spec=box.model_dump(mode="json"))
+        await collections.update(VMS, box.id, lambda old: record)
+        with pytest.raises(VmConflictError, match=r"in use by box \(b\)"):
+            await deleted(a, "setup")
+
+        # A use that shows only while the deletion waits for b cancels it.
+        await collections.update(VMS, box.id, lambda old: None)
+        await deleted(a, "setup")
+        await a.inventory.save(box)
+        await until(lambda: a.inventory.images)
+        await a.inventory.drop(box.id)
+        await deleted(a, "setup")
+        await collections.update(VMS, box.id, lambda old: record)
+        del site.board.nodes["b"]
+        a.image_catalog.outdate_all()
+        await until(lambda: states(a) != ["deleting"])
+        assert (states(a), len(files(a, "team"))) == (["ready"], 1)
+
+
+async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(open_site):
+    async with open_site() as site:
+        a, b = await site.start("a"), await site.start("b")
+        await imported(a, "setup", kind="iso", pool="team")
+        await until(lambda: b.inventory.images)
+        await site.stop("b")
+        await deleted(a, "setup")
+        b = await site.start("b", quorum=False)
+        task = await start_import(b, "setup", kind="iso", pool="team")
+        assert (await b.tasks.ended(task.id)).error["what"] == "there is an image setup already"
+
+
+async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, monkeypatch):
+    monkeypatch.setattr("novacron.orchestration.images.catalog.STATE_TIMEOUT_SECONDS", 0.01)
+    async with open_site() as site:
+        a, _ = await site.start("a", older=True), await site.start("b")
+        await imported(a, "setup", kind="iso", pool="team")
+        state = SimpleNamespace(wait_started=trio.sleep_forever, is_standalone=False)
+        with trio.move_on_after(0):
+            await a.image_catalog.connect(state)
+        with pytest.raises(StateAwayError, match="needs a quorum"):
+            await a.swarm.cluster_images.deletion.delete_here("setup", ANN)
+        assert len(files(a, "team")) == 1
+
+
+async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_site, monkeypatch):
+    async with open_site() as site:
+        a = await site.start("a")
+        await imported(a, "setup", kind="iso")
+        box, setup = await created(a, "box", iso="setup"), a.inventory.image("setup")
+        await delete_vm(a, "box")
+
+        async def unpack(pools, received, pool, id, *_):
+            return box.model_copy(update={"id": id}), [setup.model_copy(update={"id": id})]
+
+        async def chunks():
+            yield b"an archive"
+
+        async def reserve(name, vm_id):
+            await deleted(a, "setup")
+
+        monkeypatch.setattr("novacron.vm.archive.unpack", unpack)
+        monkeypatch.setattr(a.admission.names.cluster, "reserve", reserve)
+        task = await a.tasks.ended((await a.imports.receive("", 0, "test", chunks())).id)
+        assert "was deleted meanwhile" in task.error["why"]
+        assert not a.inventory.machines
 
 
 async def test_local_images_need_no_quorum_and_are_published_later(open_site):
