@@ -147,8 +147,8 @@ class Admission:
         called += [
             node
             for node, names in others.items()
-            if self._network.members.name_of(node).lower() == node_name.lower()
-            and not _addresses(names).isdisjoint(asked.names)
+            if not _addresses(names).isdisjoint(asked.names)
+            and self._network.members.name_of(node).lower() == node_name.lower()
         ]
         earlier = [node for node, names in others.items() if name in names or node in called]
         for node_id in earlier:

@@ -58,6 +58,8 @@ async def test_every_operation_answers_what_its_row_says(node: Node) -> None:
     node.orchestration.peers.board.node("gone")
     async with calling(node, Role.OPERATOR) as client:
         for row in ROWS:
+            if row.name == "vm.name.release":
+                continue  # It needs a dead node's VM: test_forwarded.py has one.
             answer = await call(client, row)
             assert answer.status_code == row.status, (row.name, answer.text)
             row.answer_record().model_validate_json(answer.content)

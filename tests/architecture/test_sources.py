@@ -74,6 +74,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/cluster/setup.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/systemd_service.py", "subprocess.run"): "a command has no event loop",
     ("novacron/cluster/host_settings.py", "socket.getaddrinfo"): "a command has no event loop",
+    ("novacron/cli/security/token.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
 }
 

@@ -56,7 +56,7 @@ def test_two_machines_join_and_one_is_taken_out_again(machines: list[Machine]) -
     assert renewed["serial"] == three.json("certificate", "show")["serial"] != before
 
     shown = one.json("certificate", "list")["certificates"]
-    assert [entry["node_id"] for entry in shown] == [two.id, three.id, three.id]
+    assert [entry["node_id"] for entry in shown] == [one.id, two.id, three.id, three.id]
     revoked = one.json("certificate", "revoke", three.id[:8], "--reason", "key-compromise")
     assert set(revoked["revoked"]) == {before, renewed["serial"]}
     # The second heard of it from the first, and ends the session that it has.

@@ -28,7 +28,6 @@ from novacron.orchestration.images.records import (
 from novacron.orchestration.images.uses import ImageUses
 from novacron.orchestration.vms.images import ImageInUseError, Images
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.vm.spec import Image
 from novacron.vm.storage import images
 from novacron.vm.storage.pools import Pool, Pools
 
@@ -179,7 +178,9 @@ class ImageReconciler:
         if not file.pool_id or id in self._inventory.images:
             return
         pool = await self._mounted(file.pool_id)
-        if pool is None or not await self._pools.in_thread(pool, partial(_has_file, file.image)):
+        if pool is None or not await self._pools.in_thread(
+            pool, partial(images.has_file, file.image)
+        ):
             return
         with trio.CancelScope(shield=True):
             async with self._adopting:
@@ -249,7 +250,3 @@ class ImageReconciler:
         if file := files.get(id):
             own = self._catalog.own
             files[id] = file.changed(state="ready", nodes=file.nodes | {own.id: own.name})
-
-
-def _has_file(image: Image, pool: Pool) -> bool:
-    return pool.place(images.image_file(image)).is_file()

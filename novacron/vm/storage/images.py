@@ -132,6 +132,11 @@ def image_file(image: Image) -> str:
     return f"images/{image.file}"
 
 
+def has_file(image: Image, pool: Pool) -> bool:
+    """Blocks."""
+    return pool.place(image_file(image)).is_file()
+
+
 def index_file(id: str) -> str:
     """The same of an image's index, if it has one."""
     return f"images/{id}{INDEX}"

@@ -240,7 +240,7 @@ def test_pools_and_the_node(run: Run, node: DataDirectory, rest: Answers) -> Non
     pool = {"name": "local", "path": "/p", "shared": False, "size_bytes": 2048, "free_bytes": 1024}
     rest.by_path["/api/v1/pools"] = (200, {"pools": [pool | {"state": "available"}]})
     assert run("pool", *at(node))[1].splitlines()[1].split() == [
-        "local", "2.0", "KiB", "1.0", "KiB", "no", "available", "/p",
+        "local", "2.0", "KiB", "1.0", "KiB", "no", "available", "-", "/p",
     ]  # fmt: skip
     capacity = {
         "cordoned": True,

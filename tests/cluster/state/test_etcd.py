@@ -99,7 +99,7 @@ async def test_what_was_in_a_file_is_in_etcd_after_the_move(tmp_path: Path) -> N
     with EtcdCluster(1) as etcd:
         member = Member(Address(etcd.members[0].client))
         after = StateClient("node", lambda: [EtcdEngine(member)])
-        with pytest.raises(StateAwayError, match="has not begun"):
+        with pytest.raises(StateAwayError, match="holds no shared state"):
             await EtcdEngine(member).get("k000", eventual=False)
         state.frozen = True
         with pytest.raises(StateAwayError, match="moving"):
