@@ -59,7 +59,7 @@ class StateServer:
         self._is_voter = is_voter
         self._has_copy = has_copy
         self._polls: set[trio.CancelScope] = set()
-        self._leaving = False
+        self._leaving = self._closed = False
         self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
 
     async def read(self, session: PeerSession, body: bytes) -> bytes:
@@ -149,6 +149,9 @@ class StateServer:
             with trio.CancelScope(shield=True):
                 await watch.aclose()
             raise
+        if self._closed:
+            await watch.aclose()
+            raise StateAwayError("this node is stopping")
         if fitting < len(found):
             # What is left out is watched anew from there.
             await watch.aclose()
@@ -170,11 +173,14 @@ class StateServer:
     async def _forget_idle(self) -> None:
         now = trio.current_time()
         for place, (watch, until) in list(self._watches.items()):
+            if self._watches.get(place) != (watch, until):
+                continue  # Another request took it while this one closed the last.
             if until < now or len(self._watches) > MOST_WATCHES:
                 del self._watches[place]
                 await watch.aclose()
 
     async def aclose(self) -> None:
+        self._closed = True
         watches, self._watches = self._watches, {}
         for watch, _ in watches.values():
             await watch.aclose()

@@ -250,33 +250,38 @@ class Service:
                     await self.voter.unseat()
 
     async def run(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._gossip.exchange.run)
-            nursery.start_soon(self.mode.run)
-            nursery.start_soon(self.collections.run)
-            nursery.start_soon(self.members.run)
-            if self.outside:
-                may_found = self._security.certificates.joined is None or self.settings.founder
-                await find_external_state(self, self._clusters, may_found)
-            else:
-                await self._keep()
-
-    async def _keep(self) -> None:
         try:
             async with trio.open_nursery() as nursery:
-                self._nursery = nursery
-                self.ability = await trio.to_thread.run_sync(self._abilities.find)
-                nursery.start_soon(self.keepers.run)
-                nursery.start_soon(find_cluster_state, self)
-                await self._start_voter(nursery)
-                nursery.start_soon(self._grow)
-                nursery.start_soon(self._look)
-                nursery.start_soon(Addresses(self, self._security).run)
+                nursery.start_soon(self._gossip.exchange.run)
+                nursery.start_soon(self.mode.run)
+                nursery.start_soon(self.collections.run)
+                nursery.start_soon(self.members.run)
+                if self.outside:
+                    may_found = self._security.certificates.joined is None or self.settings.founder
+                    await find_external_state(self, self._clusters, may_found)
+                else:
+                    await self._keep()
         finally:
-            # Only now does nobody here use them any more.
-            with trio.CancelScope(shield=True):
-                await self.serving.aclose()
-                await self.voter.member.aclose()
+            await self._close_connections()
+
+    async def _close_connections(self) -> None:
+        """Called when the tasks above have ended, and again when etcd has: peers and other components
+        may have used it in between."""
+        with trio.CancelScope(shield=True):
+            await self.serving.aclose()
+            for member in (self.voter.member, *(engine.member for engine in self.outside)):
+                await member.aclose()
+
+    async def _keep(self) -> None:
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            self.ability = await trio.to_thread.run_sync(self._abilities.find)
+            nursery.start_soon(self.keepers.run)
+            nursery.start_soon(find_cluster_state, self)
+            await self._start_voter(nursery)
+            nursery.start_soon(self._grow)
+            nursery.start_soon(self._look)
+            nursery.start_soon(Addresses(self, self._security).run)
 
     async def _start_voter(self, nursery: trio.Nursery) -> None:
         """The only voter needs nobody for a quorum, even if its data is from a backup. So it first asks the
@@ -343,9 +348,8 @@ class Service:
 
     async def close(self) -> None:
         self.network.unwatch_expulsions(self._expelled)
-        for engine in self.outside:
-            await engine.member.aclose()
         await self.voter.stop()
+        await self._close_connections()
         if self.embedded is not None:
             await self.embedded.close()
 
