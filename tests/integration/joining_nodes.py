@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import ssl
 import sys
+import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -86,8 +87,12 @@ class Machine:
             f"https://{self.rest}/api/v1/{path}", headers={"Authorization": f"Bearer {token}"}
         )
         context = ssl.create_default_context(cafile=self.data / "pki" / "ca.pem")
-        with urllib.request.urlopen(request, timeout=DEADLINE, context=context) as answer:
-            return json.loads(answer.read())
+        try:
+            with urllib.request.urlopen(request, timeout=DEADLINE, context=context) as answer:
+                return json.loads(answer.read())
+        except urllib.error.HTTPError as exc:
+            exc.add_note(f"{self.data.name}: {exc.read().decode()}")
+            raise
 
     def peers(self) -> dict[str, str]:
         """Node to state of its session."""

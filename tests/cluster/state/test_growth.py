@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.cluster.state.errors import StateAwayError, VoterRefusedError
+from novacron.cluster.state.errors import StateAwayError, StateUnknownError, VoterRefusedError
 from novacron.cluster.state.store import Revision
 from novacron.cluster.state.voters.recovery import recover
 from tests.cluster.state.nodes import StateNode, state_nodes
@@ -49,7 +49,11 @@ async def test_the_life_of_a_cluster(tmp_path: Path) -> None:
 async def grow(nodes: list[StateNode]) -> None:
     """The state moves as nodes come, and all of them use it meanwhile."""
     first = nodes[0].service
-    await first.store.put("a", b"1")
+    try:
+        await first.store.put("a", b"1")
+    except StateUnknownError:
+        # The state moved into etcd while a slow answer was on its way. It does so only once.
+        await first.store.put("a", b"1")
     await until(lambda: (k := first.keepers.current) and len(k.nodes) == 3)
     await until(lambda: all(map(serves, nodes)))
     for node in nodes:
