@@ -120,9 +120,9 @@ def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: 
     said = two.run("certificate", "renew", fails=1)
     assert "it does not run" in said
     said = two.run("token", "create", "--role", "node", fails=1)
-    assert "pki init" in said
+    assert "on a voter" in said
     said = two.run("certificate", "revoke", one.id, fails=1)
-    assert "pki init" in said
+    assert "on a voter" in said
     said = two.run("pki", "init", fails=1)
     assert "joined the authority of another node" in said
     # A node that has joined leaves for another cluster only with --force, and keeps what it had.
