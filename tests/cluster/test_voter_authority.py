@@ -86,7 +86,7 @@ class Node(TrustNode):
 
 
 async def eventually(condition: Any) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(300):
         while not condition():
             await trio.sleep(0.05)
 

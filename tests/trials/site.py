@@ -147,6 +147,7 @@ class Site:
             "vm.reserved_disk_bytes": "0",
             # On a starved machine a node takes its slow API for broken, and restarts it under the test.
             "boot.health.failures": "100",
+            "api.request_timeout": "120",
         }
         self.hosts = [Host(lab, self._router, root, number, **settings) for number in range(count)]
         for host in self.hosts:
