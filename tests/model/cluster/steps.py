@@ -73,6 +73,7 @@ class Steps:
             self.site.until_counting(self.site.without([victim]), PROTECTED)
             if moving and fault in faults.FAULTS:
                 self.failover_seconds.append(time.monotonic() - began)
+        self._recover_if_forgotten(fault, [victim])
 
     def flap(self, random: Random) -> None:
         """The fault ends early, or just as the others take over. With several victims quorum may be lost."""
@@ -83,6 +84,7 @@ class Steps:
         self._announce(fault.__name__, victims, f"for {seconds:.1f} s")
         with fault(self.site, victims):
             self._watch_guests(seconds)
+        self._recover_if_forgotten(fault, victims)
 
     def interrupt_task(self, random: Random) -> None:
         name = random.choice(list(self.site.machines))
@@ -148,6 +150,13 @@ class Steps:
         victim.back_up()
         boot([victim])
 
+    def _recover_if_forgotten(self, fault: Fault, victims: list[Host]) -> None:
+        """A VM without fail-over that came to its host after the backup waits for ``vm recover``."""
+        host = self.site.places()[UNPROTECTED]
+        if fault is faults.restored and host in victims and UNPROTECTED not in host.machines():
+            recover = ("vm", "recover", UNPROTECTED, "--on", host.name)
+            self.site.until(lambda: host.succeeds(*recover), "vm recover", 2)
+
     # --- Choices and checks ------------------------------------------------------------------------
 
     def _victim(self, random: Random) -> Host:
@@ -174,7 +183,7 @@ class Steps:
         self.site.until(lambda: time.monotonic() >= end, "the end of the fault", every=0.1)
 
     def _check_recovered(self) -> None:
-        """Without an operator's help: one copy of each VM runs, and every node shows the same cluster."""
+        """One copy of each VM runs, and every node shows the same cluster."""
         site = self.site
         site.until_whole()
         site.until_voting(VOTERS)
