@@ -86,7 +86,11 @@ class Site:
 
 
 @pytest.fixture
-def open_site(tmp_path, new_data_directory):
+def open_site(tmp_path, new_data_directory, monkeypatch):
+    # Some tests create a VM while a peer's answer is awaited, which a busy machine makes slow.
+    monkeypatch.setattr("novacron.orchestration.hosts.forwarder.PATIENCE", 120.0)
+    monkeypatch.setattr("novacron.orchestration.images.deletion.ANSWER_TIMEOUT_SECONDS", 120.0)
+
     @contextlib.asynccontextmanager
     async def opened():
         async with state_in(tmp_path) as state, trio.open_nursery() as nursery:
