@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 
 import httpx
 import pytest
 
-from novacron.api.web import sessions
+from novacron.api.web import files, sessions
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node
@@ -44,6 +45,13 @@ async def test_the_files_need_no_token_and_are_sent_once(node: Node, client) -> 
         assert (await client.get(path)).status_code == 404
     assert (await client.get(SESSION)).json() == {"open": False}
     assert not [one for one in records(node) if one["outcome"] == "denied"]
+
+
+def test_the_page_names_nothing_from_the_root_of_its_site() -> None:
+    """A reverse proxy may serve it below any path."""
+    own = [*files.PAGE.glob("*.*"), *files.PAGE.glob("parts/*"), *files.PAGE.glob("views/*")]
+    absolute = re.compile(r"""["'`(]/(web|api)/|location\.origin""")
+    assert [path.name for path in own if absolute.search(path.read_text())] == []
 
 
 async def test_a_cookie_has_the_rights_of_its_token_until_the_logout(node: Node, client) -> None:

@@ -1,6 +1,7 @@
 // Calls to the node. The browser adds the cookie, which no script can read.
 
-const PREFIX = "/api/v1";
+// Relative to the page: a reverse proxy may serve the node below any path.
+const PREFIX = new URL("api/v1", document.baseURI).href;
 
 /** Who is logged in, as /whoami says. */
 export const user = {};
@@ -58,7 +59,7 @@ export async function upload(where, file, onprogress, signal) {
 }
 
 export function openSocket(where) {
-  const socket = new WebSocket(location.origin.replace("http", "ws") + PREFIX + where);
+  const socket = new WebSocket(PREFIX.replace("http", "ws") + where);
   socket.binaryType = "arraybuffer";
   return socket;
 }

@@ -74,7 +74,7 @@ class SerialConsole extends Console {
   stream = "console";
 
   async load() {
-    const style = h("link", { rel: "stylesheet", href: "/web/vendor/xterm/css/xterm.css" });
+    const style = h("link", { rel: "stylesheet", href: "web/vendor/xterm/css/xterm.css" });
     [this.xterm, this.addon] = await Promise.all([
       import("../vendor/xterm/lib/xterm.mjs"),
       import("../vendor/addon-fit/lib/addon-fit.mjs"),

@@ -29,7 +29,7 @@ async function logOut() {
 }
 
 export const brand = () =>
-  h("strong", { class: "brand" }, h("img", { src: "/web/icon.svg", alt: "" }), "NovaCron");
+  h("strong", { class: "brand" }, h("img", { src: "web/icon.svg", alt: "" }), "NovaCron");
 
 export function navigation(current) {
   const entry = ([name, { title, icon, role = user.role }]) =>
