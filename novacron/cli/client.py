@@ -9,27 +9,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import address as addresses
 from novacron import rights
 from novacron.address import dialable, is_loopback, join_address
+from novacron.cli.client_errors import NodeAnswerError as NodeAnswerError
+from novacron.cli.client_errors import NodeDeniedError as NodeDeniedError
+from novacron.cli.client_errors import NodeLacksError as NodeLacksError
+from novacron.cli.client_errors import NodeNotRunningError as NodeNotRunningError
+from novacron.cli.client_errors import NodeRefusedError as NodeRefusedError
+from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.context_file import LOCAL, Context, Contexts, chosen
+from novacron.cli.endpoint import Endpoint
+from novacron.cli.endpoint import split_address as split_address
 from novacron.data_directory import DataDirectory
-from novacron.errors import (
-    ApiError,
-    DeniedError,
-    InvalidError,
-    NotFoundError,
-    RemoteProtocolError,
-    TransientError,
-    UnavailableError,
-)
+from novacron.errors import ApiError
 from novacron.installation import start_command
 from novacron.text import decode
 
 if TYPE_CHECKING:
     import argparse
-    import http.client
-    import ssl
 
 
 DEADLINE = 10.0
@@ -43,46 +40,8 @@ UPLOAD_DEADLINE = 300.0
 """Seconds for one step of an upload; the last is the node's, which writes all to its disk."""
 
 _NO_TOKEN = "it does not hold a token"
-_EXPIRED = 10
-"""X509_V_ERR_CERT_HAS_EXPIRED."""
 MAX_ANSWER = 16 * 1024 * 1024
 """Bytes. The longest honest answer, a boot report of a large node, is far below."""
-
-
-class NodeNotRunningError(ApiError, UnavailableError):
-    """No node runs on this data directory."""
-
-    code = "cli.not_running"
-
-
-class NodeUnreachableError(ApiError, TransientError):
-    """The node does not answer."""
-
-    code = "cli.unreachable"
-
-
-class NodeDeniedError(ApiError, DeniedError):
-    """The node does not let this caller in."""
-
-    code = "cli.denied"
-
-
-class NodeAnswerError(ApiError, RemoteProtocolError):
-    """The node answers what this command does not understand."""
-
-    code = "cli.answer"
-
-
-class NodeRefusedError(ApiError, InvalidError):
-    """The node answered with an error."""
-
-    code = "cli.refused"
-
-
-class NodeLacksError(ApiError, NotFoundError):
-    """The node has no such resource."""
-
-    code = "cli.not_found"
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
@@ -116,17 +75,13 @@ def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGr
     return group
 
 
-class NodeClient:
+class NodeClient(Endpoint):
     """One node's REST interface. Each call opens a connection and closes it."""
 
     def __init__(self, address: str, token: str | None, ca_file: Path | None, *, tls: bool) -> None:
-        self.address = address
-        self.ca_file = ca_file
-        self.ca_pem = ""
-        """The content of *ca_file*, where this process cannot read that itself."""
+        super().__init__(address, ca_file, tls=tls)
         self.user = ""
         """The person who runs the command, for the node's audit log."""
-        self.tls = tls
         self.node = ""
         """The node that calls are forwarded to; empty for the node at the address."""
         self._token = token
@@ -175,10 +130,10 @@ class NodeClient:
     def target(self, path: str) -> str:
         """The request target for *path*."""
         if not self.node or path.startswith("nodes/"):
-            return f"/api/v1/{path}"
+            return f"{self.prefix}/api/v1/{path}"
         from urllib.parse import quote
 
-        return f"/api/v1/nodes/{quote(self.node, safe='')}/{path}"
+        return f"{self.prefix}/api/v1/nodes/{quote(self.node, safe='')}/{path}"
 
     def headers(self) -> dict[str, str]:
         """The headers of every request."""
@@ -253,9 +208,8 @@ class NodeClient:
             headers |= {"Content-Type": "application/octet-stream", "Content-Length": str(length)}
         elif content:
             headers["Content-Type"] = "application/json"
-        connection = self._connection(deadline)
+        connection = self.connect(deadline)
         try:
-            connection.connect()
             # A body that is refused before it is whole is answered all the same.
             with suppress(
                 BrokenPipeError, ConnectionResetError, ssl.SSLEOFError, ssl.SSLZeroReturnError
@@ -270,98 +224,10 @@ class NodeClient:
                     remedy="check that --address names a NovaCron node's REST interface",
                 )
             return answer.status, body
-        except ssl.SSLError as exc:
-            raise NodeUnreachableError(
-                f"cannot make a TLS connection to {self.address}",
-                why=getattr(exc, "verify_message", "") or exc.reason or str(exc),
-                remedy="look at its certificate on its machine with `novacron certificate show`; see "
-                "the runbook expired-certificate"
-                if getattr(exc, "verify_code", 0) == _EXPIRED
-                else "check --ca-file, and that the address is one the certificate names",
-            ) from exc
-        except http.client.RemoteDisconnected as exc:
-            raise NodeUnreachableError(
-                f"the node at {self.address} hung up",
-                why="it closed the connection instead of answering"
-                + ("" if self.tls else ", as one does that speaks TLS only"),
-                remedy="look at its log"
-                if self.tls
-                else f"use --address https://{self.address}, or the node's own --config",
-                key="" if self.tls else "api.tls",
-            ) from exc
-        except TimeoutError as exc:
-            raise NodeUnreachableError(
-                f"the node at {self.address} does not answer",
-                why=f"nothing came within {connection.timeout:g} s",
-                remedy="look at its log; `--address` asks another node",
-            ) from exc
-        except (OSError, UnicodeError) as exc:
-            # The latter: a part of the name is empty or too long, and was not even looked up.
-            raise NodeUnreachableError(
-                f"cannot reach the node at {self.address}",
-                why=(exc.strerror or str(exc))
-                if isinstance(exc, OSError)
-                else "it is no host name",
-                remedy="check that it runs, or name its REST interface with --address",
-            ) from exc
-        except http.client.HTTPException as exc:
-            raise NodeAnswerError(
-                f"cannot understand the answer of {self.address}",
-                why=f"it is not HTTP ({type(exc).__name__})",
-                remedy="check that --address names a NovaCron node's REST interface, and its TLS",
-            ) from exc
+        except (OSError, http.client.HTTPException) as exc:
+            raise self.failure(exc, deadline) from exc
         finally:
             connection.close()
-
-    def _connection(self, deadline: float) -> http.client.HTTPConnection:
-        import http.client
-
-        host, port = split_address(self.address)
-        context = self.tls_context()
-        if context is None:
-            return http.client.HTTPConnection(host, port, timeout=deadline)
-        return http.client.HTTPSConnection(host, port, timeout=deadline, context=context)
-
-    def tls_context(self) -> ssl.SSLContext | None:
-        """Trusts the node's authority alone; None where the node is asked without TLS.
-
-        Raises:
-          NodeUnreachableError: the authority's certificate cannot be used.
-        """
-        if not self.tls:
-            return None
-        import ssl
-
-        try:
-            if self.ca_pem or self.ca_file is None:
-                context = ssl.create_default_context(cadata=self.ca_pem or None)
-            else:
-                with rights.reading(self.ca_file):
-                    context = ssl.create_default_context(cafile=self.ca_file)
-        except (OSError, ssl.SSLError) as exc:
-            raise NodeUnreachableError(
-                f"cannot use the authority's certificate {self.ca_file}",
-                why=getattr(exc, "strerror", None) or "it is not a PEM certificate",
-                remedy="name the right file with --ca-file",
-            ) from exc
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        return context
-
-
-def split_address(address: str) -> tuple[str, int]:
-    """Host and port of ``host:port`` or ``[v6]:port``.
-
-    Raises:
-      NodeRefusedError: it is neither.
-    """
-    try:
-        return addresses.split_address(address)
-    except ValueError:
-        raise NodeRefusedError(
-            f"cannot use the address {address}",
-            why="it is not HOST:PORT",
-            remedy="write it like 127.0.0.1:7400 or [::1]:7400",
-        ) from None
 
 
 def client_for(args: argparse.Namespace) -> NodeClient:

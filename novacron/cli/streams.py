@@ -15,12 +15,10 @@ from novacron.cli.client import (
     NodeClient,
     NodeRefusedError,
     NodeUnreachableError,
-    split_address,
 )
 from novacron.errors import ApiError, TransientError
 
 if TYPE_CHECKING:
-    import trio
     from trio_websocket import CloseReason, WebSocketConnection
 
 T = TypeVar("T")
@@ -144,7 +142,7 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
     try:
         async with trio.open_nursery() as nursery:
             with trio.move_on_after(OPENING) as opening:
-                transport = await _connect(client)
+                transport = await client.connect_stream()
                 try:
                     connection = await wrap_client_stream(
                         nursery,
@@ -176,38 +174,6 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
         rejection = _first(group)
         assert isinstance(rejection, ConnectionRejected)
         raise _rejected(client, rejection.status_code, rejection.body, what) from rejection
-
-
-async def _connect(client: NodeClient) -> trio.SocketStream | trio.SSLStream[trio.SocketStream]:
-    """Raises NodeUnreachableError."""
-    import ssl
-
-    import trio
-
-    host, port = split_address(client.address)
-    context = client.tls_context()
-    cause: BaseException | None
-    try:
-        stream = await trio.open_tcp_stream(host, port)
-        if context is None:
-            return stream
-        encrypted = trio.SSLStream(stream, context, server_hostname=host, https_compatible=True)
-        try:
-            await encrypted.do_handshake()
-        except BaseException:
-            await trio.aclose_forcefully(stream)
-            raise
-        return encrypted
-    except trio.BrokenResourceError as exc:
-        cause = exc.__cause__
-        why = getattr(cause, "verify_message", "") if isinstance(cause, ssl.SSLError) else ""
-    except OSError as exc:
-        cause, why = exc, exc.strerror or ""
-    raise NodeUnreachableError(
-        f"cannot reach the node at {client.address}",
-        why=why or str(cause),
-        remedy="check that it runs, with `novacron status`",
-    ) from cause
 
 
 def _rejected(client: NodeClient, status: int, body: bytes | None, what: str) -> ApiError:

@@ -1,0 +1,49 @@
+"""What a command's call to a node fails with."""
+
+from __future__ import annotations
+
+from novacron.errors import (
+    ApiError,
+    DeniedError,
+    InvalidError,
+    NotFoundError,
+    RemoteProtocolError,
+    TransientError,
+    UnavailableError,
+)
+
+
+class NodeNotRunningError(ApiError, UnavailableError):
+    """No node runs on this data directory."""
+
+    code = "cli.not_running"
+
+
+class NodeUnreachableError(ApiError, TransientError):
+    """The node does not answer."""
+
+    code = "cli.unreachable"
+
+
+class NodeDeniedError(ApiError, DeniedError):
+    """The node does not let this caller in."""
+
+    code = "cli.denied"
+
+
+class NodeAnswerError(ApiError, RemoteProtocolError):
+    """The node answers what this command does not understand."""
+
+    code = "cli.answer"
+
+
+class NodeRefusedError(ApiError, InvalidError):
+    """The node answered with an error."""
+
+    code = "cli.refused"
+
+
+class NodeLacksError(ApiError, NotFoundError):
+    """The node has no such resource."""
+
+    code = "cli.not_found"
