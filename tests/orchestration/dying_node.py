@@ -62,7 +62,9 @@ async def _main(root: str, kind: str, arguments: str, moment: str) -> None:
         stored = type(
             "Stored", (TaskArguments,), {"KIND": kind, "model_config": {"extra": "allow"}}
         )
-        task = await parts.tasks.enqueue(stored(**given), "web", holds=[held], resumes=True)
+        # As the trash does: the clean-up of a restored VM must wait until that VM is on record.
+        holds = [held, given["new_id"]] if "new_id" in given else [held]
+        task = await parts.tasks.enqueue(stored(**given), "web", holds=holds, resumes=True)
         print(await parts.tasks.ended(task.id))
 
 
