@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from novacron.vm.devices.registry import state_files
+from novacron.vm.devices.registry import drive_of, state_files, writable_disks
+from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -20,3 +21,17 @@ async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:
             if await driver.is_locked(name):
                 return Volume(pool, name)
     return None
+
+
+async def acquire_locks(pools: Pools, vm: Vm, guest: Guest) -> bool:
+    """Have the running *vm*, started without locks, take them. False: another process still holds one.
+
+    Raises VmError.
+    """
+    nodes = [(disk.pool, drive_of(disk).node_name) for disk in writable_disks(vm)]
+    nodes += [(file.pool, file.node) for file in state_files(vm)]
+    for pool in sorted({pool for pool, _ in nodes}):
+        own = [node for its_pool, node in nodes if its_pool == pool]
+        if not await driver_for(pools, pool).acquire_locks(guest, own):
+            return False
+    return True

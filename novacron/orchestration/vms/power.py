@@ -18,7 +18,7 @@ from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.locks import locked_volume
+from novacron.orchestration.vms.locks import acquire_locks, locked_volume
 from novacron.orchestration.vms.ports import check_forwarding
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
@@ -35,6 +35,8 @@ LONGEST_DELAY_SECONDS = 300.0
 STEADY_SECONDS = 600.0
 """Of running, after which earlier failures are forgotten."""
 POLL_INTERVAL_SECONDS = 0.25
+LOCK_INTERVAL_SECONDS = 5.0
+"""Between two attempts to get the image locks that a lost node's QEMU still held at a fail-over."""
 PRESS_INTERVAL_SECONDS = 5.0
 """Between two presses of the power button: a guest that is still booting misses the first."""
 
@@ -77,6 +79,8 @@ class Power:
         """VMs that are being started and are not yet in :attr:`guests`; set when that is over."""
         self._automatic_starts: dict[str, trio.Event] = {}
         """VMs that the node is starting outside of a task; set when that is over."""
+        self._locking: dict[str, trio.Event] = {}
+        """VMs whose QEMU is taking its image locks; set when that is over."""
         self._only_disks: set[str] = set()
         """Machines whose QEMU has no guest that runs."""
 
@@ -235,6 +239,39 @@ class Power:
         assert self._nursery is not None
         self.guests[guest.id] = guest
         self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
+        vm = self._inventory.machines.get(guest.id)
+        if vm is not None and vm.taken is not None and not vm.taken.locks:
+            self._nursery.start_soon(self._restore_locks, guest)
+
+    async def _restore_locks(self, guest: Guest) -> None:
+        """Give a QEMU that a fail-over started without image locks its locks, once the old one is gone."""
+        delay_seconds = LOCK_INTERVAL_SECONDS
+        while True:
+            with trio.move_on_after(delay_seconds):
+                await guest.ended.wait()
+                return
+            # Only a failure waits longer, so that it does not fill the log.
+            delay_seconds = min(2 * delay_seconds, LONGEST_DELAY_SECONDS)
+            with contained("restore the image locks of a VM", guest.name):
+                if await self._try_locks(guest):
+                    return
+                delay_seconds = LOCK_INTERVAL_SECONDS
+
+    async def _try_locks(self, guest: Guest) -> bool:
+        vm = self._inventory.machines.get(guest.id)
+        if vm is None or vm.taken is None or vm.taken.locks:
+            return True
+        if self._tasks.busy(vm.id) or vm.id in self._locking:
+            return False
+        migrating = vm.move is not None and vm.move.state != "arrived"
+        if migrating or guest.state not in ("running", "paused"):
+            return False
+        with _announced(self._locking, vm.id):
+            if not await acquire_locks(self._pools, vm, guest):
+                return False
+            await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
+        log.info("the VM has its image locks again", extra={"vm": vm.name})
+        return True
 
     async def _supervise(self, guest: Guest, run: int) -> None:
         """Watch *guest* for as long as it runs, then apply its restart policy."""
@@ -369,9 +406,10 @@ class Power:
         return True
 
     async def wait_automatic_start(self, id: str) -> None:
-        """Return once the node is not starting the VM by itself: a task must not begin beside that."""
-        while id in self._automatic_starts:
-            await self._automatic_starts[id].wait()
+        """Return once the node is not starting the VM by itself, nor restoring its image locks: a task
+        must not begin beside that."""
+        while (over := self._automatic_starts.get(id, self._locking.get(id))) is not None:
+            await over.wait()
 
     async def wait_launched(self, id: str) -> None:
         """Return once no QEMU of the VM is on its way into :attr:`guests`."""

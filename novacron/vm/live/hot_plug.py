@@ -91,6 +91,7 @@ async def _forget(guest: Guest, disk: Disk) -> None:
     give_up = trio.current_time() + RELEASE
     while True:
         if node not in await block_nodes.node_names(guest):
+            await block_nodes.close_unused_files(guest)
             return
         try:
             await guest.execute("blockdev-del", {"node-name": node}, within=SLOW)

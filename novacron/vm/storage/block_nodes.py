@@ -14,6 +14,8 @@ from weakref import WeakKeyDictionary
 
 DISK_TIMEOUT_SECONDS = 60.0
 """How long QEMU may do nothing during a command that waits for a disk."""
+LOCKED_FILE_PREFIX = "locked-"
+"""Begins the name of a file node that was added to give a running QEMU its image lock."""
 
 
 class RunningVm(Protocol):
@@ -36,7 +38,7 @@ _announced: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
 
 
 async def node_names(guest: RunningVm) -> set[str]:
-    return set(await _children(guest))
+    return set(await children(guest))
 
 
 def file_key(path: str | os.PathLike[str]) -> str:
@@ -51,8 +53,8 @@ def announce(guest: RunningVm, node: str, path: str) -> None:
 
 async def open_files(guest: RunningVm) -> dict[str, str]:
     """The format node of each open file, by its :func:`file_key`."""
-    children = await _children(guest)
-    leaves = {node: child for node, child in children.items() if child and not children.get(child)}
+    below = await children(guest)
+    leaves = {node: child for node, child in below.items() if child and not below.get(child)}
     files = _files.setdefault(guest, {})
     announced = _announced.get(guest, {})
     for node in announced.keys() & leaves.keys():
@@ -63,7 +65,15 @@ async def open_files(guest: RunningVm) -> dict[str, str]:
     return {file_key(files[child]): node for node, child in leaves.items() if files.get(child)}
 
 
-async def _children(guest: RunningVm) -> dict[str, str]:
+async def close_unused_files(guest: RunningVm) -> None:
+    """A file node that was added by name outlives its format node, and would keep a deleted file's space."""
+    below = await children(guest)
+    for node in below.keys() - below.values():
+        if node.startswith(LOCKED_FILE_PREFIX):
+            await guest.execute("blockdev-del", {"node-name": node}, within=DISK_TIMEOUT_SECONDS)
+
+
+async def children(guest: RunningVm) -> dict[str, str]:
     """Each node with the one that stores its data, or an empty name."""
     return {
         one["node-name"]: one.get("parent", {}).get("node-name", "")

@@ -211,6 +211,11 @@ class PoolDriver(ABC):
         """Whether a QEMU process on any host holds a lock on the volume."""
 
     @abstractmethod
+    async def acquire_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
+        """Have *guest* lock the volumes of its block *nodes*, which it opened without locks. False: another
+        process still holds one."""
+
+    @abstractmethod
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         """The volume as ``-blockdev`` takes it, without a node name and the disk's own options."""
 

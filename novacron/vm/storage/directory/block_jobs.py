@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from novacron.vm.errors import VmCapacityError, VmError, VmUnresponsiveError
-from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
+from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm, close_unused_files
 from novacron.vm.storage.qemu_img import Progress
 
 JOB = "merge"
@@ -54,6 +54,7 @@ async def finish(guest: RunningVm, dropped_node: str) -> None:
 async def close(guest: RunningVm, node: str) -> None:
     """QEMU keeps a node of its command line open, and with it the files below. It refuses for any other."""
     await _try(guest, "blockdev-del", {"node-name": node})
+    await close_unused_files(guest)
 
 
 async def cancel(guest: RunningVm) -> None:

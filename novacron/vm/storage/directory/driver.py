@@ -22,7 +22,15 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableErr
 from novacron.vm.spec import Image
 from novacron.vm.storage import block_nodes, qemu_img
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import block_jobs, chains, files, merging, qcow2, records
+from novacron.vm.storage.directory import (
+    block_jobs,
+    chains,
+    files,
+    image_locks,
+    merging,
+    qcow2,
+    records,
+)
 from novacron.vm.storage.driver import (
     Capabilities,
     PoolDriver,
@@ -315,6 +323,12 @@ class DirectoryDriver(PoolDriver):
         return await self._pools.in_thread(
             self.pool, lambda pool: qcow2.is_in_use(pool.place(name))
         )
+
+    async def acquire_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
+        async def is_in_use(path: Path) -> bool:
+            return await self._pools.in_thread(self.pool, lambda _: qcow2.is_in_use(path))
+
+        return await image_locks.acquire(guest, nodes, is_in_use)
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         file = {"driver": "file", "filename": str(self.pool.place(name)), "discard": "unmap"}

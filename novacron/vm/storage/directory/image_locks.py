@@ -1,0 +1,76 @@
+"""Gives image locks to a running QEMU that opened its files without them.
+
+``locking`` cannot be changed on an open file. QEMU opens the file a second time instead, and ``blockdev-reopen``
+puts that node in the place of the first: in one step, or not at all if another process has a lock.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable, Collection
+from pathlib import Path
+from typing import Any
+
+from novacron.vm.storage import block_nodes
+from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, LOCKED_FILE_PREFIX, RunningVm
+
+
+async def acquire(
+    guest: RunningVm, nodes: Collection[str], is_in_use: Callable[[Path], Awaitable[bool]]
+) -> bool:
+    """Lock the files of the format *nodes*. False: another process still holds one. Raises VmError."""
+    await block_nodes.close_unused_files(guest)
+    children = await block_nodes.children(guest)
+    # A node that was merged away is gone, and QEMU locks the overlays that it opens itself.
+    unlocked = [
+        node
+        for node in nodes
+        if node in children and not children[node].startswith(LOCKED_FILE_PREFIX)
+    ]
+    if not unlocked:
+        return True
+    files = {node: file for file, node in (await block_nodes.open_files(guest)).items()}
+    for node in unlocked:
+        # QEMU would refuse too, but only after it has drained the guest's requests.
+        if await is_in_use(Path(files[node])):
+            return False
+    details = await guest.execute("query-named-block-nodes", {"flat": True})
+    backing = await _backing_nodes(guest)
+    for one in details:
+        if (node := one["node-name"]) in unlocked:
+            await _reopen(guest, one, files[node], backing.get(node))
+    return True
+
+
+async def _reopen(guest: RunningVm, node: dict[str, Any], path: str, backing: str | None) -> None:
+    # An option that is left out returns to its default.
+    inherited = {
+        "cache": {"direct": node["cache"]["direct"]},
+        "discard": "unmap" if node["detect_zeroes"] == "unmap" else "ignore",
+    }
+    name = LOCKED_FILE_PREFIX + secrets.token_hex(8)
+    # Writable also below an overlay, so that the overlay can be committed into it.
+    file = {"driver": "file", "node-name": name, "filename": path, "locking": "on"}
+    await guest.execute("blockdev-add", file | inherited, within=DISK_TIMEOUT_SECONDS)
+    options = inherited | {
+        "driver": node["drv"],
+        "node-name": node["node-name"],
+        "file": name,
+        "read-only": node["ro"],
+        "detect-zeroes": node["detect_zeroes"],
+    }
+    # Never null: that would cut the disk off from its backing file, where QEMU refuses a missing option.
+    if backing is not None:
+        options["backing"] = backing
+    await guest.execute("blockdev-reopen", {"options": [options]}, within=DISK_TIMEOUT_SECONDS)
+
+
+async def _backing_nodes(guest: RunningVm) -> dict[str, str]:
+    found: dict[str, str] = {}
+    pending = [*await guest.execute("query-blockstats")]
+    while pending:
+        one = pending.pop()
+        if "backing" in one:
+            found[one["node-name"]] = one["backing"]["node-name"]
+        pending += [one[child] for child in ("parent", "backing") if child in one]
+    return found
