@@ -748,9 +748,10 @@ monitoring:
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     interval: 30.0
     # Files of more rules, in Prometheus's format. A rule replaces the shipped one of its name.
+    # Reloadable with SIGHUP.
     # Accepts a list in brackets, each text.
     rule_files: []
-    # Names of rules that are not evaluated.
+    # Names of rules that are not evaluated. Reloadable with SIGHUP.
     # Accepts a list in brackets, each text.
     ignore: []
     # Least severity that is sent to the webhook and by mail.

@@ -210,16 +210,31 @@ class Announcer(Component):
         something was restored at run time: an address may be another one now."""
 
 
+class FileChange(Record):
+    """Keys whose file was found changed, by what became of the change."""
+
+    applied: Sequence[str] = ()
+    need_restart: Sequence[str] = ()
+
+
 class ReloadableComponent(Component):
     """The design's ``ConfigurableComponent``: takes new settings at run time (SIGHUP)."""
 
     reloadable_keys: ClassVar[frozenset[str]]
     """Dotted configuration keys that :meth:`reload` can apply; all others need a restart."""
+    file_keys: ClassVar[Sequence[str]] = ()
+    """Keys that name a file whose content the component keeps; see :meth:`reread`."""
 
     @abstractmethod
     async def reload(self, settings: Any) -> None:
         """Apply a new instance of the settings class the constructor takes. Only keys in
-        :attr:`reloadable_keys` differ."""
+        :attr:`reloadable_keys` differ. Also called while the component is down or starting, which must
+        then come up with these settings. If it raises, it is called again with the previous ones."""
+
+    async def reread(self, key: str) -> FileChange:
+        """Compare the file of *key*, one of :attr:`file_keys`, with what is in force. Called at every
+        reload, after :meth:`reload`. Raises if the file cannot be used; its old content stays in force."""
+        return FileChange()
 
 
 class ObservableComponent(Component):
@@ -311,6 +326,10 @@ class NodeView(Protocol):
     def warnings(self) -> Sequence[str]: ...
     def warn(self, message: str) -> None:
         """Add a sentence to the summary, the report and ``status`` (does not degrade the node)."""
+        ...
+
+    def withdraw_warning(self, message: str) -> None:
+        """Take back a sentence of :meth:`warn` whose cause has ended; harmless if it is not there."""
         ...
 
     def report(self) -> JsonObject:

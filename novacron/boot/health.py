@@ -31,6 +31,14 @@ class HealthMonitor:
         self.options = options
         self._cached: dict[tuple[Unit, HealthDepth], tuple[float, Health]] = {}
         self._failures: dict[Unit, int] = {}
+        self._reconfigured = trio.Event()
+
+    def reconfigure(self, options: HealthOptions) -> None:
+        """The new intervals count from now, however long the old ones still had to run."""
+        if options != self.options:
+            self.options = options
+            self._reconfigured.set()
+            self._reconfigured = trio.Event()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -38,9 +46,14 @@ class HealthMonitor:
                 nursery.start_soon(self._watch, unit)
 
     async def _watch(self, unit: Unit) -> None:
-        next_deep = trio.current_time() + self.options.deep_interval
+        options = self.options
+        next_deep = trio.current_time() + options.deep_interval
         while True:
-            await trio.sleep(min(self.options.interval, self.options.deep_interval))
+            if self.options is not options:
+                options = self.options
+                next_deep = min(next_deep, trio.current_time() + options.deep_interval)
+            with trio.move_on_after(min(options.interval, options.deep_interval)):
+                await self._reconfigured.wait()
             if not unit.serving:
                 self._failures.pop(unit, None)
                 continue

@@ -135,6 +135,10 @@ class EngineView:
         if message not in self._warnings:
             self._warnings.append(message)
 
+    def withdraw_warning(self, message: str) -> None:
+        if message in self._warnings:
+            self._warnings.remove(message)
+
     def alive(self) -> bool:
         return self.stage not in (NodeState.FAILED, NodeState.STOPPED) and not any(
             # One that is being restarted within its budget is no reason to kill the process.

@@ -31,6 +31,9 @@ from novacron.record import Record
 
 log = logging.getLogger("novacron.config")
 
+READ_TIMEOUT_SECONDS = 20.0
+"""For reading files at a reload. The node handles no other signal meanwhile, not even SIGTERM."""
+
 _Model = TypeVar("_Model", bound=BaseModel)
 
 
@@ -92,16 +95,22 @@ def changes(old: LoadedConfiguration, new: LoadedConfiguration) -> list[Change]:
 def merged(
     old: LoadedConfiguration, new: LoadedConfiguration, keys: Iterable[str]
 ) -> LoadedConfiguration:
-    """*old* with the values that *new* gives to *keys*: what runs after a reload that was refused
-    in part. It keeps *old*'s files, so that health goes on saying that they differ from what runs.
-    """
-    taken = set(keys)
-    settings = old.settings
-    for key in taken:
-        settings = _with_value(settings, key.split("."), new.value(key))
-    entries = {path: entry for path, entry in old.entries.items() if ".".join(path) not in taken}
-    entries |= {path: entry for path, entry in new.entries.items() if ".".join(path) in taken}
-    return old._replace(settings=settings, digest=digest_of(settings), entries=entries)
+    """What runs after a reload from *old* to *new* that applied only *keys*: every other changed key
+    keeps its value and its source."""
+    kept = {change.key for change in changes(old, new)}.difference(keys)
+    if not kept:
+        return new
+
+    def is_kept(path: Sequence[str]) -> bool:
+        # The names in a map have an entry each.
+        return ".".join(path) in kept or ".".join(path[:-1]) in kept
+
+    settings = new.settings
+    for key in kept:
+        settings = _with_value(settings, key.split("."), old.value(key))
+    entries = {path: entry for path, entry in new.entries.items() if not is_kept(path)}
+    entries |= {path: entry for path, entry in old.entries.items() if is_kept(path)}
+    return new._replace(settings=settings, digest=digest_of(settings), entries=entries)
 
 
 def _with_value(model: _Model, path: Sequence[str], value: Any) -> _Model:
@@ -120,6 +129,8 @@ class Configuration(Component):
     def __init__(self, loaded: LoadedConfiguration, data: DataDirectory) -> None:
         self.loaded = loaded
         self.data = data
+        self.not_in_force: Sequence[str] = ()
+        """What the last reload found in the files and did not apply, a sentence each."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Make what is missing of the data directory, mode 0700.
@@ -146,7 +157,8 @@ class Configuration(Component):
             return Health(HealthState.HEALTHY)
         differing = await self._differing()
         if not differing:
-            return Health(HealthState.HEALTHY, details={"digest": self.loaded.digest})
+            message = "; ".join(self.not_in_force)
+            return Health(HealthState.HEALTHY, message, {"digest": self.loaded.digest})
         return Health(
             HealthState.HEALTHY,
             "the configuration on disk differs from what runs: "
@@ -171,7 +183,17 @@ class Configuration(Component):
             )
         # A node that began without a file finds the first one that is written for it.
         files = self.loaded.files or usual_file(os.F_OK)
-        return await trio.to_thread.run_sync(load, files, inputs.overrides, inputs.environ)
+        with trio.move_on_after(READ_TIMEOUT_SECONDS):
+            return await trio.to_thread.run_sync(
+                load, files, inputs.overrides, inputs.environ, abandon_on_cancel=True
+            )
+        from novacron.config.errors import ConfigUnreadableError
+
+        raise ConfigUnreadableError(
+            "cannot read the configuration files",
+            why=f"reading them takes longer than {READ_TIMEOUT_SECONDS:g} s",
+            remedy="check that they are regular files, on a file system that responds",
+        )
 
     def adopt(self, loaded: LoadedConfiguration) -> None:
         """*loaded* runs from now on: health compares the files with it."""

@@ -311,8 +311,11 @@ class AlertSettings(Section):
     rule_files: tuple[FilePath, ...] = Field(
         (),
         description="Files of more rules, in Prometheus's format. A rule replaces the shipped one of its name.",
+        json_schema_extra=RELOADABLE,
     )
-    ignore: tuple[str, ...] = Field((), description="Names of rules that are not evaluated.")
+    ignore: tuple[str, ...] = Field(
+        (), description="Names of rules that are not evaluated.", json_schema_extra=RELOADABLE
+    )
     min_severity: Literal["info", "warning", "critical"] = Field(
         "warning", description="Least severity that is sent to the webhook and by mail."
     )

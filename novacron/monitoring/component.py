@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -13,12 +13,14 @@ from novacron import observe, spans
 from novacron.component import (
     HEALTHY,
     Criticality,
+    FileChange,
     Health,
     HealthDepth,
     HealthState,
     NodeView,
     ObservableComponent,
     Phase,
+    ReloadableComponent,
 )
 from novacron.config.schema import MonitoringSettings
 from novacron.environment import Identity
@@ -29,6 +31,7 @@ from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
 
 if TYPE_CHECKING:
+    from novacron.monitoring.alerts.rules import RuleSet
     from novacron.monitoring.alerts.service import Alerting
     from novacron.monitoring.tracing import Exporter
 
@@ -69,13 +72,17 @@ _scrape_seconds = observe.Gauge(
 )
 
 
-class Monitoring(ObservableComponent):
+class Monitoring(ReloadableComponent, ObservableComponent):
     """Serves the node's metrics in Prometheus text and OpenMetrics, without authentication: it
     binds loopback unless told otherwise, and holds no secret. It serves on while the node drains."""
 
     name: ClassVar[str] = "monitoring"
     phase: ClassVar[Phase] = Phase.SERVICES
     criticality: ClassVar[Criticality] = Criticality.WARNING
+    reloadable_keys: ClassVar[frozenset[str]] = frozenset(
+        {"monitoring.alerts.rule_files", "monitoring.alerts.ignore"}
+    )
+    file_keys: ClassVar[Sequence[str]] = ("monitoring.alerts.rule_files",)
 
     def __init__(
         self, network: Network, settings: MonitoringSettings, node: NodeView, identity: Identity
@@ -90,6 +97,9 @@ class Monitoring(ObservableComponent):
         self._spans: list[spans.Span] = []
         self._exporter: Exporter | None = None
         self._alerting: Alerting | None = None
+        self._rule_set: RuleSet | None = None
+        """The rules in force, also while the component is down. None: not read yet."""
+        self._reading_rules = trio.Lock()
         self._alerts_wanted = trio.Event()
         self._alerts_loaded = trio.Event()
 
@@ -123,6 +133,44 @@ class Monitoring(ObservableComponent):
         self._alerts_wanted.set()
         await self._alerts_loaded.wait()
         return self._alerting
+
+    async def reload(self, settings: MonitoringSettings) -> None:
+        """Raises RulesRejectedError."""
+        if settings.alerts.enabled and settings != self._settings:
+            await self._replace_rules(settings)
+        self._settings = settings
+
+    async def reread(self, key: str) -> FileChange:
+        """Raises RulesRejectedError."""
+        alerts = self._settings.alerts
+        if alerts.enabled and alerts.rule_files and await self._replace_rules(self._settings):
+            return FileChange(applied=[key])
+        return FileChange()
+
+    async def _replace_rules(self, settings: MonitoringSettings) -> bool:
+        """Put the rules of *settings* in force. Returns whether they are other ones."""
+        await trio.to_thread.run_sync(import_module, "novacron.monitoring.alerts.rereading")
+        from novacron.monitoring.alerts.rereading import reread_rules
+
+        async with self._reading_rules:
+            found, changed = await reread_rules(
+                self._rule_set, self._settings.alerts, settings.alerts, self._node.started_at
+            )
+            self._adopt_rules(found)
+            if changed and self._alerting is not None:
+                await self._alerting.replace_rules(found)
+        return changed
+
+    def _adopt_rules(self, found: RuleSet) -> None:
+        known = self._rule_set.problems if self._rule_set else []
+        for problem in known:
+            if problem not in found.problems:
+                self._node.withdraw_warning(problem)
+        for problem in found.problems:
+            if problem not in known:
+                self._node.warn(problem)
+                log.warning("%s", problem)
+        self._rule_set = found
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._server is None:
@@ -171,18 +219,29 @@ class Monitoring(ObservableComponent):
                 await self._alerts_wanted.wait()
         await self._ready()
         if self._alerting is None:
-            self._alerting = await trio.to_thread.run_sync(self._load_alerts)
+            found = self._rule_set or await trio.to_thread.run_sync(self._read_rules)
+            async with self._reading_rules:
+                self._adopt_rules(self._rule_set or found)  # A reload may have read newer ones.
+                self._alerting = await trio.to_thread.run_sync(self._load_alerts)
             self._alerts_loaded.set()
-            for problem in self._alerting.problems:
-                self._node.warn(problem)
-                log.warning("%s", problem)
         await self._alerting.run()
+
+    def _read_rules(self) -> RuleSet:
+        from novacron.monitoring.alerts.rules import load
+
+        return load(self._settings.alerts.rule_files, self._settings.alerts.ignore)
 
     def _load_alerts(self) -> Alerting:
         from novacron.monitoring.alerts.service import Alerting
 
         name = self._identity.node_name
-        return Alerting(self._settings, name, self._node.started_at, lambda: snapshot(self._node))
+        return Alerting(
+            self._settings,
+            name,
+            self._node.started_at,
+            lambda: snapshot(self._node),
+            self._rule_set,
+        )
 
     async def _measure_lag(self) -> None:
         while True:

@@ -1,9 +1,13 @@
-"""SIGHUP: read the configuration again, and apply the keys that need no restart."""
+"""SIGHUP: read the configuration and the files that it names again, and apply what needs no restart.
+
+The outcome says what is in force. Components see only the settings that will run, and a key counts as
+applied only once its component has taken it.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import trio
 
@@ -11,8 +15,10 @@ from novacron.boot.checkpoint import BootState, StateWriteError
 from novacron.boot.engine import Engine
 from novacron.boot.options import HealthOptions
 from novacron.component import ReloadableComponent
+from novacron.config import LoadedConfiguration
 from novacron.config.component import Configuration, changes, merged
-from novacron.errors import ConfigError
+from novacron.errors import ConfigError, NovaCronError
+from novacron.node.composition import check_component_names
 from novacron.record import Record
 
 _log = logging.getLogger("novacron.node")
@@ -20,12 +26,25 @@ _log = logging.getLogger("novacron.node")
 
 class Outcome(Record):
     applied: Sequence[str] = ()
+    """Keys whose new value, or whose changed file, is in force."""
     refused: Sequence[str] = ()
-    """Changed keys that need a restart."""
+    """Keys whose new value, or whose changed file, needs a restart."""
     failed: Sequence[str] = ()
-    """Components that did not take their new settings."""
+    """Components that rejected a change."""
     problem: str | None = None
     """Why the node keeps the whole configuration it had."""
+    errors: Mapping[str, str] = {}
+    """The keys that the *failed* components rejected, and why. They stay as they were."""
+
+    def not_in_force(self) -> list[str]:
+        """A sentence for each way in which the files differ from what runs."""
+        found = [f"the change of {key} is not in force: {why}" for key, why in self.errors.items()]
+        if self.refused:
+            keys = ", ".join(self.refused)
+            found.append(f"these changed keys need a restart and stay as they are: {keys}")
+        if self.problem:
+            found.append(f"the configuration was not reloaded: {self.problem}")
+        return found
 
 
 async def reload(engine: Engine, state: BootState) -> Outcome:
@@ -34,34 +53,104 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
     configuration = components[Configuration.name]
     assert isinstance(configuration, Configuration)
     try:
-        loaded = await configuration.reread()
+        wanted = await configuration.reread()
+        check_component_names(wanted)
     except ConfigError as exc:
-        _log.error("the configuration was not reloaded: %s", exc)
-        return Outcome(problem=str(exc))
-    found = changes(configuration.loaded, loaded)
-    applied = {change.key: change.new for change in found if change.reloadable}
-    refused = [change.key for change in found if not change.reloadable]
-    failed = set()
-    for name, one in components.items():
-        if isinstance(one, ReloadableComponent) and applied.keys() & one.reloadable_keys:
-            for section in {key.partition(".")[0] for key in one.reloadable_keys}:
-                try:
-                    await one.reload(getattr(loaded.settings, section))
-                except Exception:
-                    failed.add(name)
-                    _log.exception(
-                        "a component did not take its new settings", extra={"component": name}
-                    )
-    if refused:
-        _log.error("these changed keys need a restart and stay as they are: %s", ", ".join(refused))
-        loaded = merged(configuration.loaded, loaded, applied)
-    configuration.adopt(loaded)
-    engine.monitor.options = HealthOptions(**dict(loaded.settings.boot.health))
+        return _publish(Outcome(problem=str(exc)), engine, configuration)
+    attempt = _Attempt(configuration.loaded, wanted)
+    for component in components.values():
+        if isinstance(component, ReloadableComponent):
+            await attempt.apply_keys(component)
+            await attempt.reread_files(component)
+    running = attempt.running()
+    configuration.adopt(running)
+    engine.monitor.reconfigure(HealthOptions(**dict(running.settings.boot.health)))
     # For --last-known-good, and for commands that run beside the node.
-    state.describe_configuration(loaded.digest, loaded.as_dict())
+    state.describe_configuration(running.digest, running.as_dict())
     try:
         await trio.to_thread.run_sync(state.remember_known_good)
     except StateWriteError as exc:
         _log.warning("%s", exc)
-    _log.info("configuration reloaded", extra={"changed": applied})
-    return Outcome(list(applied), refused, sorted(failed))
+    outcome = _publish(attempt.outcome(), engine, configuration)
+    changed = {key: running.explain(key).value for key in outcome.applied}
+    _log.info("configuration reloaded", extra={"changed": changed})
+    return outcome
+
+
+def _publish(outcome: Outcome, engine: Engine, configuration: Configuration) -> Outcome:
+    """Have the log, the status and the deep health check say what is not in force."""
+    for sentence in configuration.not_in_force:
+        engine.view.withdraw_warning(sentence)
+    configuration.not_in_force = outcome.not_in_force()
+    for sentence in configuration.not_in_force:
+        _log.error("%s", sentence)
+        engine.view.warn(sentence)
+    return outcome
+
+
+class _Attempt:
+    """The way from the configuration that ran *before* towards the *wanted* one."""
+
+    def __init__(self, before: LoadedConfiguration, wanted: LoadedConfiguration) -> None:
+        self._before = before
+        self._wanted = wanted
+        found = changes(before, wanted)
+        self._accepted = [change.key for change in found if change.reloadable]
+        self._refused = [change.key for change in found if not change.reloadable]
+        self._reread: list[str] = []
+        self._failed: set[str] = set()
+        self._errors: dict[str, str] = {}
+
+    def running(self) -> LoadedConfiguration:
+        return merged(self._before, self._wanted, self._accepted)
+
+    def outcome(self) -> Outcome:
+        applied = list(dict.fromkeys([*self._accepted, *self._reread]))
+        refused = list(dict.fromkeys(self._refused))
+        return Outcome(applied, refused, sorted(self._failed), errors=self._errors)
+
+    async def apply_keys(self, component: ReloadableComponent) -> None:
+        """Also for a component that is down: it is restored with the settings it was given last."""
+        keys = [key for key in self._accepted if key in component.reloadable_keys]
+        if not keys:
+            return
+        try:
+            await _hand_over(component, self.running(), keys)
+        except Exception as exc:
+            self._note_failure(component, keys, exc)
+            self._accepted = [key for key in self._accepted if key not in keys]
+            try:
+                # It may have taken a part of them before it failed.
+                await _hand_over(component, self.running(), keys)
+            except Exception:
+                _log.exception(
+                    "a component did not return to its previous settings; restart the node",
+                    extra={"component": component.name},
+                )
+
+    async def reread_files(self, component: ReloadableComponent) -> None:
+        for key in component.file_keys:
+            try:
+                change = await component.reread(key)
+            except Exception as exc:
+                self._note_failure(component, [key], exc)
+            else:
+                self._reread += change.applied
+                self._refused += change.need_restart
+
+    def _note_failure(
+        self, component: ReloadableComponent, keys: Sequence[str], error: Exception
+    ) -> None:
+        if not isinstance(error, NovaCronError):
+            _log.error(
+                "a component failed to reload", extra={"component": component.name}, exc_info=error
+            )
+        self._failed.add(component.name)
+        self._errors = dict.fromkeys(keys, str(error) or type(error).__name__) | self._errors
+
+
+async def _hand_over(
+    component: ReloadableComponent, running: LoadedConfiguration, keys: Collection[str]
+) -> None:
+    for section in sorted({key.partition(".")[0] for key in keys}):
+        await component.reload(getattr(running.settings, section))

@@ -125,4 +125,6 @@ def test_reloadable_keys_are_the_declared_subset() -> None:
         "security.pkcs11_module",
         "security.pkcs11_pin",
         "security.pkcs11_timeout",
+        "monitoring.alerts.rule_files",
+        "monitoring.alerts.ignore",
     }

@@ -99,7 +99,8 @@ def register(subparsers: Subparsers) -> None:
         reload,
         "have the node on this host read its configuration again",
         "Have the node of the data directory read its configuration files again, and tell what it did.\n"
-        "Keys that are marked reloadable are applied; others need a restart.",
+        "Keys that are marked reloadable are applied; others need a restart. Files that keys name, such as\n"
+        "alert rules and certificates, are read again.",
         [
             ("novacron config check && novacron reload", "apply a changed file"),
             ("novacron config explain api.port", "whether a key can be reloaded"),
@@ -278,7 +279,10 @@ def _tell(outcome: JsonObject) -> None:
         print(f"Applied: {', '.join(applied)}.")
     if refused:
         print(f"Needs a restart, and stays as it was: {', '.join(refused)}.")
-    if failed:
+    # A node of an earlier release names only the components.
+    for key, why in outcome.get("errors", {}).items():
+        print(f"Failed, and stays as it was: {key}: {why}")
+    if failed and "errors" not in outcome:
         print(f"Did not take it: {', '.join(failed)}; `novacron logs` says why.")
-    if not applied and not refused:
+    if not (applied or refused or failed):
         print("Nothing has changed.")

@@ -47,16 +47,24 @@ class Alert(Record):
         return SEVERITIES.index(severity if severity in SEVERITIES else "critical")
 
 
+def _ranges(rules: Sequence[Rule]) -> dict[str, float]:
+    # Sorted, so that the longest range of each metric stays.
+    return dict(sorted(pair for rule in rules for pair in rule.query.ranges.items()))
+
+
 class Evaluation:
     """The alerts of *rules*, in a process that runs *since* then."""
 
     def __init__(self, rules: Sequence[Rule], since: float) -> None:
         self.rules = rules
-        ranges = sorted(pair for rule in rules for pair in rule.query.ranges.items())
-        # Sorted, so that the longest range of each metric stays.
-        self._history = History(dict(ranges), since)
+        self._history = History(_ranges(rules), since)
         self.active: dict[Labels, Alert] = {}
         self.problems: list[str] = []
+
+    def replace_rules(self, rules: Sequence[Rule]) -> None:
+        """Alerts of rules that stay keep their state; the next step resolves the others."""
+        self.rules = rules
+        self._history.change_ranges(_ranges(rules))
 
     def step(self, now: float, samples: Iterable[Sample]) -> list[Alert]:
         """Returns the alerts that have begun to fire, or are resolved."""

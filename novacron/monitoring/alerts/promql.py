@@ -35,9 +35,17 @@ class History:
         self.series: dict[str, dict[Labels, deque[tuple[float, float]]]] = {
             name: {} for name in ranges
         }
+        self._unsampled: set[str] = set()
+
+    def change_ranges(self, ranges: Mapping[str, float]) -> None:
+        """Keep the metrics of *ranges* from now on, with the samples that are there."""
+        self._unsampled |= ranges.keys() - self.series.keys()
+        self._ranges = ranges
+        self.series = {name: self.series.get(name, {}) for name in ranges}
 
     def add(self, now: float, samples: Iterable[Sample]) -> None:
         before, self.now = self.now, now
+        unsampled, self._unsampled = self._unsampled, set()
         for name, series in self.series.items():
             for labels, points in list(series.items()):
                 while points and points[0][0] < now - self._ranges[name]:
@@ -48,7 +56,7 @@ class History:
         for name, labels, value in samples:
             if name in self.series:
                 points = self.series[name].setdefault(labels, deque())
-                known = now - self._ranges[name] <= before < now
+                known = now - self._ranges[name] <= before < now and name not in unsampled
                 if known and not points and name.endswith(("_total", "_count", "_sum", "_bucket")):
                     # A counter appears with its first event, which must count as well.
                     points.append((before, 0.0))

@@ -15,13 +15,31 @@ from novacron.config.yaml_document import parse_yaml
 from novacron.monitoring.alerts.core import Rule
 from novacron.monitoring.alerts.promql import Query
 from novacron.monitoring.alerts.templates import expand
+from novacron.record import Record
 
 SHIPPED = Path(__file__).with_name("shipped.yaml")
 """A link to configs/alerts.yaml, and in the wheel its copy."""
 _KEYS = ("alert", "expr", "for", "labels", "annotations")
 
 
-def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> tuple[list[Rule], list[str]]:
+class RuleSet(Record):
+    rules: list[Rule]
+    problems: list[str]
+    """Why a file or a rule was left out."""
+
+    def same_as(self, other: RuleSet) -> bool:
+        """Whether both say the same, whatever comments and layout their files have."""
+
+        def texts(rules: list[Rule]) -> list[tuple[object, ...]]:
+            return [
+                (one.name, one.query.text, one.for_seconds, one.labels, one.annotations)
+                for one in rules
+            ]
+
+        return (texts(self.rules), self.problems) == (texts(other.rules), other.problems)
+
+
+def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
     """The shipped rules and those of *files*, which replace earlier files' rules of the same name; and
     what is wrong with them. Blocks on the disk."""
     rules: list[Rule] = []
@@ -44,7 +62,7 @@ def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> tuple[list[Ru
         if all(rule.name.lower() != name.lower() for rule in rules):
             problems.append(f"there is no rule {name} [monitoring.alerts.ignore]")
         rules = [rule for rule in rules if rule.name.lower() != name.lower()]
-    return rules, problems
+    return RuleSet(rules, problems)
 
 
 def _entries(path: Path) -> list[dict[str, Any]]:

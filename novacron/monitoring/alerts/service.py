@@ -26,7 +26,10 @@ class NoReceiverError(MonitoringError, ConflictError):
 
 
 class Alerting:
-    """The alerts of the *node* that runs *since* then. To make it blocks on the disk."""
+    """The alerts of the *node* that runs *since* then. To make it blocks on the disk.
+
+    *rule_set* is what the settings' rule files held when they were read; by default they are read now.
+    """
 
     def __init__(
         self,
@@ -34,29 +37,45 @@ class Alerting:
         node: str,
         since: float,
         series: Callable[[], list[Series]],
+        rule_set: rules.RuleSet | None = None,
     ) -> None:
         self._interval = settings.alerts.interval
         self._node = node
         self._series = series
-        found, self.problems = rules.load(settings.alerts.rule_files, settings.alerts.ignore)
+        found, self.problems = rule_set or rules.load(
+            settings.alerts.rule_files, settings.alerts.ignore
+        )
         self._evaluation = Evaluation(found, since)
         self._metrics = {name for rule in found for name in rule.query.ranges}
         self._receivers = receivers.configured(settings, node)
         self._evaluated = trio.Event()
         self._evaluated_at = since
+        self._stepping = trio.Lock()
+        self._rules_replaced = trio.Event()
+
+    async def replace_rules(self, rule_set: rules.RuleSet) -> None:
+        """Evaluate these rules, at once and from now on."""
+        async with self._stepping:
+            found, self.problems = rule_set
+            self._evaluation.replace_rules(found)
+            self._metrics = {name for rule in found for name in rule.query.ranges}
+        self._rules_replaced.set()
 
     async def run(self) -> None:
         while True:
+            self._rules_replaced = trio.Event()
             changed = await self.evaluate()
             async with trio.open_nursery() as nursery:
                 for receiver in self._receivers:
                     nursery.start_soon(receiver.update, changed, self._evaluation.firing())
-                await trio.sleep(self._interval)
+                with trio.move_on_after(self._interval):
+                    await self._rules_replaced.wait()
 
     async def evaluate(self) -> list[Alert]:
         """Returns the alerts that have changed."""
         now = time.time()
-        changed = await trio.to_thread.run_sync(self._step, now, self._series())
+        async with self._stepping:
+            changed = await trio.to_thread.run_sync(self._step, now, self._series())
         self._evaluated_at = now
         self._evaluated.set()
         for alert in changed:
