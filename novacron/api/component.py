@@ -47,6 +47,7 @@ from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.cluster.tokens import ClusterTokens
+    from novacron.http.reverse_proxy import ReverseProxy
 
 LOOK_AGAIN = 1.0
 """Seconds between two looks at whether there are records of machines."""
@@ -87,7 +88,13 @@ class Api(ReloadableComponent, ObservableComponent):
     phase: ClassVar[Phase] = Phase.SERVICES
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
     reloadable_keys: ClassVar[frozenset[str]] = frozenset(
-        {"api.rate_limit", "api.rate_burst", "api.shutdown_delay"}
+        {
+            "api.rate_limit",
+            "api.rate_burst",
+            "api.shutdown_delay",
+            "api.trusted_proxies",
+            "api.path_prefix",
+        }
     )
 
     def __init__(
@@ -160,6 +167,7 @@ class Api(ReloadableComponent, ObservableComponent):
         if self._services.orchestration is not None:
             nursery.start_soon(self._answer_others, gate)
         front = self._front = Front(self._node, gate)
+        front.reverse_proxy = reverse_proxy_of(self._settings)
         limits = Limits(max_connections=settings.max_connections, max_streams=STREAMS)
         self._server = HttpServer("api", front, limits, tls)
         await nursery.start(self._server.serve, listener)
@@ -185,6 +193,8 @@ class Api(ReloadableComponent, ObservableComponent):
     async def reload(self, settings: ApiSettings) -> None:
         self._settings = settings
         self._buckets.adjust(settings.rate_limit, settings.rate_burst)
+        if self._front is not None:
+            self._front.reverse_proxy = reverse_proxy_of(settings)
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._front is None:
@@ -235,6 +245,14 @@ class Api(ReloadableComponent, ObservableComponent):
             return Health(HealthState.HEALTHY)
         # The kernel refuses at once where nothing listens, so this is a full backlog or a starved node.
         return Health(HealthState.DEGRADED, f"connections to {self._address} are slow")
+
+
+def reverse_proxy_of(settings: ApiSettings) -> ReverseProxy | None:
+    if not (settings.trusted_proxies or settings.path_prefix):
+        return None
+    from novacron.http.reverse_proxy import ReverseProxy
+
+    return ReverseProxy(settings.trusted_proxies, settings.path_prefix)
 
 
 def _cluster_tokens(

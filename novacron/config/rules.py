@@ -12,7 +12,7 @@ from novacron.config import keys
 from novacron.config.errors import Problem
 from novacron.config.layers import Layer
 from novacron.config.provenance import DEFAULT
-from novacron.config.schema import URL, AlertSettings, Settings
+from novacron.config.schema import URL, AlertSettings, ApiSettings, Settings
 
 Broken = Callable[[tuple[str, ...], str, str], None]
 """Reports a broken rule: its keys, what is wrong, and what is accepted."""
@@ -137,10 +137,52 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
                 f"{address!r} is an address and a port",
                 f"the address alone; the port belongs in {section}.port",
             )
+    _check_reverse_proxy(settings.api, broken)
     _broken_amst(settings, broken)
     problems += _odd_paths(merged)
     _check_ports(settings, broken)
     return problems
+
+
+def _check_reverse_proxy(api: ApiSettings, broken: Broken) -> None:
+    for entry in api.trusted_proxies:
+        if fault := _proxy_range_fault(entry):
+            broken(
+                ("api.trusted_proxies",),
+                f"{entry!r} {fault}",
+                "IP addresses and CIDR ranges, such as [192.0.2.10, 10.1.0.0/24]",
+            )
+    if not (prefix := api.path_prefix.rstrip("/")):
+        return
+    if len(prefix) > 200 or not re.fullmatch(r"(/(?!\.+(/|$))[\w.~-]+)+", prefix, re.ASCII):
+        broken(
+            ("api.path_prefix",),
+            f"{api.path_prefix[:200]!r} is not a plain absolute path",
+            "a path such as /novacron: up to 200 ASCII letters, digits and / . _ ~ -",
+        )
+    elif re.fullmatch(r"/(api|livez|readyz|startupz|(api/v1|web)(/.*)?)", prefix):
+        # The node could not tell whether the proxy has stripped it.
+        broken(
+            ("api.path_prefix",),
+            f"the node itself serves {prefix}",
+            "another path, such as /novacron",
+        )
+
+
+def _proxy_range_fault(entry: str) -> str:
+    import ipaddress  # late: most nodes have no proxy
+
+    try:
+        network = ipaddress.ip_network(entry, strict=False)
+    except ValueError:
+        return "is not an IP address or a CIDR range"
+    if int(ipaddress.ip_interface(entry)) != int(network.network_address):
+        return f"has host bits set; the range is {network}"
+    if network.prefixlen == 0:
+        return "would let every client choose its own address"
+    if mapped := getattr(network.network_address, "ipv4_mapped", None):
+        return f"is IPv4 written as IPv6; write {mapped}"
+    return ""
 
 
 def _broken_amst(settings: Settings, broken: Broken) -> None:

@@ -232,6 +232,17 @@ class ApiSettings(Section):
         "auto",
         description="TLS with the node's certificate. auto: on unless the address is loopback.",
     )
+    trusted_proxies: tuple[str, ...] = Field(
+        (),
+        max_length=100,
+        description="Addresses and CIDR ranges of reverse proxies. X-Forwarded-For, X-Forwarded-Proto and X-Forwarded-Host count only from these, and client certificates never do.",
+        json_schema_extra=RELOADABLE,
+    )
+    path_prefix: str = Field(
+        "",
+        description="Path below which a reverse proxy serves the node, such as /novacron. The node answers with and without it, so the proxy may strip it or not.",
+        json_schema_extra=RELOADABLE,
+    )
     max_request_bytes: Bytes = Field(
         1024 * 1024, ge=1024, description="Largest request body, in bytes."
     )

@@ -7,6 +7,8 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from typing import Any
 
+from novacron.address import host_of, join_address
+
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -44,9 +46,24 @@ def wants_websocket(headers: Headers) -> bool:
     ]
 
 
-def foreign_site(scope: Scope) -> str:
+def is_encrypted(scope: Scope) -> bool:
+    """Whether the request had TLS all the way: to a trusted proxy, if any, and to this listener."""
+    return bool(scope["scheme"] == scope["state"].get("proxy_scheme", "https") == "https")
+
+
+def is_proxied(scope: Scope) -> bool:
+    """Whether the peer is a trusted proxy, or says that it is a proxy. Only for withholding rights."""
+    marks = (b"x-forwarded-for", b"x-real-ip", b"forwarded", b"via")
+    return "proxy_scheme" in scope["state"] or any(name in marks for name, _ in scope["headers"])
+
+
+def foreign_site(scope: Scope, login_origin: str = "") -> str:
     """The site whose page makes the request of *scope*, if it is another than is asked; else empty.
-    Programs send no ``Origin``."""
+    Programs send no ``Origin``.
+
+    *login_origin* is that of the page which opened the request's session. It decides where ``Host`` has the
+    same name and no port: proxies drop the port (nginx's ``$host``), and every port is a site of its own.
+    """
     origin = find_header(scope["headers"], b"origin")
     if origin is None:
         fetched = find_header(scope["headers"], b"sec-fetch-site")
@@ -55,7 +72,10 @@ def foreign_site(scope: Scope) -> str:
     scheme, _, site = origin.decode("latin-1").lower().partition("://")
     default = {"http": ":80", "https": ":443"}.get(scheme, "")
     asked = host.decode("latin-1").lower()
-    if default and site.removesuffix(default) == asked.removesuffix(default):
+    if asked and asked == join_address(host_of(login_origin.partition("://")[2]), None):
+        if f"{scheme}://{site}" == login_origin:
+            return ""
+    elif default and site.removesuffix(default) == asked.removesuffix(default):
         return ""
     return site[:100] or "an unknown site"
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx
 
+from novacron.api.component import reverse_proxy_of
 from novacron.api.rest.gate import Gate
 from novacron.api.rest.probes import Front
 from novacron.api.rest.router import Router
@@ -29,6 +30,7 @@ async def calling(
         request_timeout=api._settings.request_timeout,
     )
     front = Front(node.view, gate)
+    front.reverse_proxy = reverse_proxy_of(api._settings)
 
     async def connection(scope: Any, receive: Any, send: Any) -> None:
         await front({**scope, "state": {"client_certificate": certificate}}, receive, send)

@@ -37,6 +37,8 @@ from novacron.http.asgi import (
     Send,
     find_header,
     foreign_site,
+    is_encrypted,
+    is_proxied,
     wants_websocket,
 )
 from novacron.rates import Buckets, address_key
@@ -60,6 +62,11 @@ DENIAL_COST = 10.0
 
 OUTCOME_TIMEOUT = 2.0
 """Seconds to record how a change ended, also when its deadline has passed or the node stops."""
+
+FOREIGN_SITE_REMEDY = (
+    "open it from a page of this node; a reverse proxy must pass the Host header with its port, "
+    "or send X-Forwarded-Host from an address in api.trusted_proxies"
+)
 
 _denied = observe.Counter(
     "novacron_api_denied_total", "Calls that were denied, by reason.", ("reason",)
@@ -175,10 +182,11 @@ class Gate:
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
             why = ""
-            if (stream or call.by_cookie) and (site := foreign_site(call.scope)):
+            login_origin = self._sessions.origin(call.scope) if call.by_cookie else ""
+            if (stream or call.by_cookie) and (site := foreign_site(call.scope, login_origin)):
                 # Browsers let any page open a WebSocket anywhere, with whatever they know of the user;
                 # and to SameSite, another port of this host is the same site.
-                why, remedy = f"a page of {site} asks for it", "open it from a page of this node"
+                why, remedy = f"a page of {site} asks for it", FOREIGN_SITE_REMEDY
         if why:
             _denied.inc("forbidden")
             error = ForbiddenError(
@@ -190,7 +198,7 @@ class Gate:
             receive = self._parts(call, receive)
         else:
             receive = replay(await self._read_body(call, receive), receive)
-        call.caller = Caller(call.principal, private=call.scope["scheme"] == "https")
+        call.caller = Caller(call.principal, private=is_encrypted(call.scope))
         call.scope["state"]["caller"] = call.caller
         if stream or call.scope["state"].get("lasts"):
             # For streams alone: it makes a cycle, which only the garbage collector frees.
@@ -235,6 +243,13 @@ class Gate:
             return principal
         certificate: bytes | None = call.scope["state"].get("client_certificate")
         if certificate is not None:
+            if is_proxied(call.scope):
+                # The certificate is the proxy's: it would give a node's rights to all of its clients.
+                raise UnauthenticatedError(
+                    "the call cannot be authenticated",
+                    why="a client certificate does not count through a reverse proxy",
+                    remedy="send Authorization: Bearer TOKEN, or connect to the node directly",
+                )
             try:
                 # In a thread: the first one imports the X.509 library.
                 peer = await trio.to_thread.run_sync(

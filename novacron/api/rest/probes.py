@@ -24,6 +24,7 @@ from novacron.http.asgi import (
 
 if TYPE_CHECKING:
     from novacron.api.rest.gate import Gate
+    from novacron.http.reverse_proxy import ReverseProxy
 
 PROBES = ("/livez", "/readyz", "/startupz")
 GRPC = (b"application/grpc", b"application/grpc+proto")
@@ -36,12 +37,17 @@ class Front:
         self._node = node
         self._inner = inner
         self._grpc: AsgiApp | None = None
+        self.reverse_proxy: ReverseProxy | None = None
         self.draining = False
         """Set when the API stops accepting: not ready, whatever the node says."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
+        if (proxy := self.reverse_proxy) is not None:
+            if await proxy.redirected(scope, send):
+                return
+            proxy.rewrite(scope)
         if scope["path"] in PROBES:
             await self._probe(scope, send)
         elif (

@@ -16,6 +16,7 @@ from cachetools import TTLCache
 from novacron.api.errors import MethodError, UnauthenticatedError
 from novacron.http.asgi import Receive, Scope, Send, find_header, respond_json
 from novacron.rates import address_key
+from novacron.record import Record
 
 if TYPE_CHECKING:
     from novacron.security.audit.log import AuditLog
@@ -27,6 +28,13 @@ PER_TOKEN = 32
 MOST = 8192
 
 
+class _Login(Record):
+    authorization: bytes
+    origin: str
+    """Of the page that logged in, which had the token. No page of another origin can log in: browsers send
+    ``Authorization`` elsewhere only after a CORS preflight, and the node allows none."""
+
+
 class Sessions:
     """Kept in memory alone, since they hold tokens: a restart of the node ends them."""
 
@@ -34,11 +42,17 @@ class Sessions:
         # Nodes behind one host name, as through tunnels, must not replace each other's cookie.
         self._cookie = f"novacron-{node_id[:8]}"
         self._audit = audit
-        self._open: TTLCache[tuple[str, str], bytes] = TTLCache(MOST, LIFETIME, trio.current_time)
+        self._open: TTLCache[tuple[str, str], _Login] = TTLCache(MOST, LIFETIME, trio.current_time)
 
     def authorization(self, scope: Scope) -> bytes | None:
         """The header Authorization that the request's cookie stands for, if any."""
-        return self._open.get(self._key(scope))
+        login = self._open.get(self._key(scope))
+        return login.authorization if login else None
+
+    def origin(self, scope: Scope) -> str:
+        """The origin of the page that got the request's cookie; empty if a program did."""
+        login = self._open.get(self._key(scope))
+        return login.origin if login else ""
 
     def end(self, scope: Scope) -> None:
         self._open.pop(self._key(scope), None)
@@ -68,23 +82,26 @@ class Sessions:
             source=_source(scope),
             details={"request": scope["state"]["request_id"]},
         )
-        value = self._begin(token, _source(scope)) if token else ""
+        origin = (find_header(scope["headers"], b"origin") or b"").decode("latin-1").lower()[:300]
+        value = self._begin(token, _source(scope), origin) if token else ""
         cookie = f"{self._cookie}={value}; Max-Age={LIFETIME if token else 0}"
-        cookie += "; Path=/api/v1; HttpOnly; SameSite=Strict"
-        # The origin tells of a proxy that speaks TLS for us.
-        origin = find_header(scope["headers"], b"origin") or b""
-        if scope["scheme"] == "https" or origin.startswith(b"https:"):
+        # Without Path, it is the directory of the URL that the browser asked for (RFC 6265 5.1.4):
+        # /api/v1 below whatever prefix a proxy has, also one that it strips.
+        cookie += "; HttpOnly; SameSite=Strict"
+        # The origin reveals TLS at a proxy that is not trusted.
+        if scope["scheme"] == "https" or origin.startswith("https:"):
             cookie += "; Secure"
         await respond_json(send, 200, {"open": bool(token)}, [(b"set-cookie", cookie.encode())])
 
-    def _begin(self, header: bytes, source: str) -> str:
+    def _begin(self, header: bytes, source: str, origin: str) -> str:
         # In one spelling, or each would have an allowance of its own.
         token = b"Bearer " + header.decode("latin-1").split()[-1].encode("latin-1")
-        same = [key for key in list(self._open) if self._open.get(key) == token]
+        logins = ((key, self._open.get(key)) for key in list(self._open))
+        same = [key for key, login in logins if login and login.authorization == token]
         if len(same) >= PER_TOKEN:
             self._open.pop(same[0], None)
         value = secrets.token_urlsafe(32)
-        self._open[value, address_key(source)] = token
+        self._open[value, address_key(source)] = _Login(token, origin)
         return value
 
     def _key(self, scope: Scope) -> tuple[str, str]:
