@@ -692,6 +692,15 @@ api:
   # TLS with the node's certificate. auto: on unless the address is loopback.
   # Accepts one of auto, on, off.
   tls: auto
+  # Addresses and CIDR ranges of reverse proxies. X-Forwarded-For, X-Forwarded-Proto and
+  # X-Forwarded-Host count only from these, and client certificates never do. Reloadable with
+  # SIGHUP.
+  # Accepts a list in brackets, each text, at most 100 of them.
+  trusted_proxies: []
+  # Path below which a reverse proxy serves the node, such as /novacron. The node answers with
+  # and without it, so the proxy may strip it or not. Reloadable with SIGHUP.
+  # Accepts text.
+  path_prefix: ""
   # Largest request body, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 1024.
   max_request_bytes: 1048576
