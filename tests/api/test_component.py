@@ -205,7 +205,10 @@ async def test_new_rate_limits_apply_without_a_restart(node: Node) -> None:
         await api.reload(ApiSettings(rate_limit=1e6, rate_burst=100))
         await trio.sleep(0.01)
         assert (await client.get("/api/v1/version")).status_code == 200
-    assert Api.reloadable_keys == {"api.rate_limit", "api.rate_burst", "api.shutdown_delay"}
+    assert Api.reloadable_keys == {
+        f"api.{key}"
+        for key in ("rate_limit", "rate_burst", "shutdown_delay", "trusted_proxies", "path_prefix")
+    }
 
 
 async def test_kept_boot_reports_can_be_listed_and_read(node: Node) -> None:

@@ -116,6 +116,8 @@ def test_reloadable_keys_are_the_declared_subset() -> None:
         "api.rate_limit",
         "api.rate_burst",
         "api.shutdown_delay",
+        "api.trusted_proxies",
+        "api.path_prefix",
         "boot.health.interval",
         "boot.health.deep_interval",
         "boot.health.cache",
