@@ -34,6 +34,11 @@ class DataDirectory(Record):
         return self.root / "cluster-settings.json"
 
     @property
+    def alerts(self) -> Path:
+        """The alerts that are pending or firing, and what their receivers have got."""
+        return self.root / "alerts.json"
+
+    @property
     def boot(self) -> Path:
         """Checkpoints, the undo journal, reports, the last known good configuration."""
         return self.root / "boot"

@@ -62,6 +62,7 @@ class Logger(ReloadableComponent, ObservableComponent):
         self.node = node
         self._writer: LogWriter | None = None
         self._handler: _FileHandler | None = None
+        self._warning = ""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Open the file and hand it what was logged so far."""
@@ -85,6 +86,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             self.settings.log_file_count,
             on_failure=lambda reason: from_thread(self._warn, reason),
             on_open=lambda: from_thread(opened.set),
+            on_recovery=lambda: from_thread(self._withdraw_warning),
             notice=_loss_notice,
         )
         self._handler = _FileHandler(self._writer)
@@ -130,10 +132,14 @@ class Logger(ReloadableComponent, ObservableComponent):
 
     def _warn(self, reason: str) -> None:
         path = self.data.log / FILE_NAME
-        self.node.warn(
+        self._warning = (
             f"the log file {path} cannot be written ({reason}); logging to standard error alone. "
             "Make it writable for this user, or set system.log_file to false [system.log_file]"
         )
+        self.node.warn(self._warning)
+
+    def _withdraw_warning(self) -> None:
+        self.node.withdraw_warning(self._warning)
 
 
 def _loss_notice(lost: int) -> str:

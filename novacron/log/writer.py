@@ -29,7 +29,8 @@ class LogWriter:
 
     Who starts it closes it. :meth:`put` may be called from any thread and never blocks on the
     disk. When the disk refuses (full, read-only, gone), *on_failure* is called once with the
-    reason, from the writer's thread, and lines are dropped and counted until it works again.
+    reason, from the writer's thread, and lines are dropped and counted until it works again. It
+    is tried again also while no line comes; *on_recovery* is called when it works.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class LogWriter:
         *,
         on_failure: Callable[[str], None],
         on_open: Callable[[], None] = lambda: None,
+        on_recovery: Callable[[], None] = lambda: None,
         notice: Callable[[int], str] = lambda lost: f"{lost} log lines were lost",
         max_queued: int = MAX_QUEUED,
     ) -> None:
@@ -51,6 +53,7 @@ class LogWriter:
         self.dropped = 0
         self._on_failure = on_failure
         self._on_open = on_open
+        self._on_recovery = on_recovery
         self._notice = notice
         self._max_queued = max_queued
         self._lines: deque[str] = deque()
@@ -98,24 +101,26 @@ class LogWriter:
         self._on_open()
         while True:
             with self._wake:
-                while not self._lines and not self._closing:
-                    self._wake.wait()
+                while not self._lines and not self._closing and self._retry_in() != 0:
+                    self._wake.wait(self._retry_in())
                 batch = list(self._lines)
                 self._lines.clear()
                 self._queued = 0
-                if self._unreported and self.failure is None:
-                    batch.append(self._notice(self._unreported))
-                    self._unreported = 0
-                closing = self._closing
-            if batch:
-                self._write(batch)
+                lost, closing = self._unreported, self._closing
+            if batch or lost or self.failure is not None:
+                self._write(batch, lost)
             if closing:
                 break
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
-    def _write(self, batch: list[str]) -> None:
+    def _retry_in(self) -> float | None:
+        """Seconds until the disk that refused is tried again; None while it works."""
+        return None if self.failure is None else max(0.0, self._retry_at - time.monotonic())
+
+    def _write(self, batch: list[str], lost: int) -> None:
+        """Append *batch* and a notice of *lost* lines, which on a quiet node is what tries the disk."""
         if self._descriptor < 0 and time.monotonic() >= self._retry_at:
             self._try_open()
         if self._descriptor < 0:
@@ -127,7 +132,7 @@ class LogWriter:
             # As few writes as rotation allows.
             pending: list[bytes] = []
             size = self._size
-            for line in batch:
+            for line in [*batch, self._notice(lost)] if lost else batch:
                 data = line.encode("utf-8", "backslashreplace") + b"\n"
                 if size and size + len(data) > self.max_bytes:
                     self._append(pending)
@@ -141,8 +146,12 @@ class LogWriter:
             with self._wake:
                 self._drop(len(batch))
             self._fail(exc)
-        else:
+            return
+        with self._wake:
+            self._unreported -= lost
+        if self.failure is not None:
             self.failure = None
+            self._on_recovery()
 
     def _append(self, pending: list[bytes]) -> None:
         view = memoryview(b"".join(pending))
@@ -157,8 +166,6 @@ class LogWriter:
             self._open()
         except OSError as exc:
             self._fail(exc)
-        else:
-            self.failure = None
 
     def _open(self) -> None:
         # Never through a link: whoever can plant one in the directory could aim the node's writes.

@@ -23,6 +23,7 @@ from novacron.component import (
     ReloadableComponent,
 )
 from novacron.config.schema import MonitoringSettings
+from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
 from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpServer, Limits
@@ -85,8 +86,14 @@ class Monitoring(ReloadableComponent, ObservableComponent):
     file_keys: ClassVar[Sequence[str]] = ("monitoring.alerts.rule_files",)
 
     def __init__(
-        self, network: Network, settings: MonitoringSettings, node: NodeView, identity: Identity
+        self,
+        network: Network,
+        settings: MonitoringSettings,
+        node: NodeView,
+        identity: Identity,
+        data: DataDirectory,
     ) -> None:
+        self._data = data
         self._identity = identity
         self._settings = settings
         self._node = node
@@ -240,6 +247,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             name,
             self._node.started_at,
             lambda: snapshot(self._node),
+            self._data.alerts,
             self._rule_set,
         )
 

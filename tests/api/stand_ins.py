@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -114,6 +115,9 @@ class NodeStandIn:
     def warn(self, message: str) -> None:
         self.sentences.append(message)
 
+    def withdraw_warning(self, message: str) -> None:
+        self.sentences = [one for one in self.sentences if one != message]
+
     def report(self) -> dict[str, Any]:
         return self.boot_report
 
@@ -135,7 +139,9 @@ class MonitoringStandIn:
     """Real rules over no metrics."""
 
     async def alerting(self) -> Alerting:
-        alerting = Alerting(MonitoringSettings(), "node-a", 0.0, list)
+        alerting = Alerting(
+            MonitoringSettings(), "node-a", 0.0, list, Path("/nonexistent/alerts.json")
+        )
         alerting._receivers = [WebhookStandIn(MonitoringSettings(), "node-a", "env:HOOK")]
         await alerting.evaluate()
         return alerting

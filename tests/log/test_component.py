@@ -24,7 +24,7 @@ log = logging.getLogger("novacron.test")
 
 
 class Node:
-    """The two things the logger asks of its node."""
+    """What the logger asks of its node."""
 
     boot_id = "boot-1"
 
@@ -33,6 +33,9 @@ class Node:
 
     def warn(self, message: str) -> None:
         self.warned.append(message)
+
+    def withdraw_warning(self, message: str) -> None:
+        self.warned.remove(message)
 
 
 @asynccontextmanager
@@ -113,6 +116,24 @@ async def test_an_unwritable_directory_is_said_and_standard_error_goes_on(
     assert health.state is HealthState.DEGRADED
     assert "cannot be written" in health.message
     assert "still heard" in capsys.readouterr().err
+
+
+async def test_a_quiet_node_is_healthy_again_once_the_file_can_be_written(
+    data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("novacron.log.writer.RETRY_AFTER", 0.01)
+    data_directory.log.write_text("a file, not a directory")
+    node = Node()
+    early.configure("info", "plain")
+    async with running(SystemSettings(), data_directory, node) as logger:
+        log.info("lost")
+        while not (node.warned and logger.statistics()["dropped"]):
+            await trio.sleep(0.01)
+        data_directory.log.unlink()
+        while node.warned:
+            await trio.sleep(0.01)
+        assert (await logger.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY
+    assert [line["lost"] for line in written(data_directory)] == [1]
 
 
 async def test_the_same_object_starts_again(data_directory: DataDirectory, no_leaks: None) -> None:

@@ -4,6 +4,7 @@ import inspect
 import typing
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import httpx
 import pytest
@@ -16,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from novacron import observe
 from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import MonitoringSettings
+from novacron.data_directory import DataDirectory
 from novacron.environment.ports import PortTakenError
 from novacron.monitoring import Monitoring
 from novacron.network import Network
@@ -27,7 +29,8 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0"
 def make(node: NodeStandIn, port: int = 0) -> Monitoring:
     # The exporter needs the peer listener only to be up before it is.
     network = typing.cast(Network, None)
-    return Monitoring(network, MonitoringSettings(port=port), node, IdentityStandIn())
+    data = DataDirectory(Path("/nonexistent"))
+    return Monitoring(network, MonitoringSettings(port=port), node, IdentityStandIn(), data)
 
 
 @asynccontextmanager
@@ -179,6 +182,7 @@ def test_the_constructor_names_its_dependencies_by_type() -> None:
         "settings",
         "node",
         "identity",
+        "data",
     ]
     assert hints["network"] is Network
     assert hints["settings"] is MonitoringSettings

@@ -40,21 +40,36 @@ async def test_a_webhook_gets_changes_once_reminders_and_what_it_has_missed(mock
     with Inbox() as inbox:
         webhook = receiver(webhook=f"{inbox.url}/hook")
         firing = {DOWN.key: DOWN, NOTE.key: NOTE}
-        await webhook.update([DOWN], firing)
-        await webhook.update([NOTE], firing)
+        for alert in (DOWN, NOTE):
+            webhook.queue([alert])
+            await webhook.update(firing)
         [message] = inbox.messages
         assert [alert["annotations"]["summary"] for alert in message["alerts"]] == [SUMMARY]
         assert message["text"].startswith("[FIRING] Down: &lt;b&gt;é")
         mock_clock.jump(4 * 3600)
-        await webhook.update([], firing)
+        await webhook.update(firing)
         inbox.status = 503
-        await webhook.update([DOWN._replace(state="resolved", resolved_at=2e9)], {})
+        webhook.queue([DOWN._replace(state="resolved", resolved_at=2e9)])
+        await webhook.update({})
         assert "503 Service Unavailable" in webhook.view()["error"]
         assert "/hook" not in str(webhook.view())
         inbox.status = 200
-        await webhook.update([], {})
-        await webhook.update([], {})
+        await webhook.update({})
+        await webhook.update({})
     assert [message["status"] for message in inbox.messages] == ["firing", "firing", "resolved"]
+
+
+async def test_the_error_of_a_failed_test_ends_when_the_receiver_is_back() -> None:
+    with Inbox() as inbox:
+        webhook = receiver(webhook=f"{inbox.url}/hook")
+        inbox.status = 503
+        await webhook.test(DOWN)
+        assert webhook.view()["error"]
+        inbox.status = 200
+        await webhook.update({})
+        await webhook.update({})
+    assert not webhook.view()["error"]
+    assert len(inbox.messages) == 1
 
 
 async def test_secrets_come_from_files_and_go_to_a_trusted_server_alone(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from novacron.monitoring.alerts.promql import History, Labels, Query, Sample
 from novacron.monitoring.alerts.templates import expand
@@ -66,8 +66,14 @@ class Evaluation:
         self.rules = rules
         self._history.change_ranges(_ranges(rules))
 
-    def step(self, now: float, samples: Iterable[Sample]) -> list[Alert]:
-        """Returns the alerts that have begun to fire, or are resolved."""
+    def step(
+        self, now: float, samples: Iterable[Sample], held: Collection[Labels] = ()
+    ) -> list[Alert]:
+        """Returns the alerts that have begun to fire, or are resolved.
+
+        Args:
+          held: Active alerts that stay as they are whatever the samples say, if their rule exists.
+        """
         self._history.add(now, samples)
         active: dict[Labels, Alert] = {}
         problems = []
@@ -81,6 +87,10 @@ class Evaluation:
             for labels, value in found.items():
                 alert = self._alert(rule, dict(labels), value, now)
                 active[alert.key] = alert
+        names = {rule.name for rule in self.rules}
+        active |= {
+            key: one for key, one in self.active.items() if key in held and one.name in names
+        }
         before = self.firing()
         self.active, self.problems = active, problems
         after = self.firing()
@@ -98,7 +108,9 @@ class Evaluation:
             {name: expand(text, labels, value) for name, text in templates.items()}
             for templates in (rule.labels, rule.annotations)
         )
-        alert = Alert(labels | added | {"alertname": rule.name}, annotations, "pending", now)
+        # To Prometheus, an empty label is no label.
+        merged = {name: text for name, text in (labels | added).items() if text}
+        alert = Alert(merged | {"alertname": rule.name}, annotations, "pending", now)
         known = self.active.get(alert.key, alert)
         since = min(known.since, now)
         fires = known.state == "firing" or now - since >= rule.for_seconds

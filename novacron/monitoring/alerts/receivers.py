@@ -27,6 +27,7 @@ from novacron.log.formatters import timestamp
 from novacron.monitoring import delivery
 from novacron.monitoring.alerts.core import SEVERITIES, Alert
 from novacron.monitoring.alerts.promql import Labels
+from novacron.monitoring.alerts.state_file import ReceiverState
 
 log = logging.getLogger("novacron.alerts")
 
@@ -47,14 +48,17 @@ class Receiver(ABC):
 
     kind: ClassVar[str]
 
-    def __init__(self, settings: MonitoringSettings, node: str, target: str) -> None:
+    def __init__(self, settings: MonitoringSettings, node: str, target: str, url: str = "") -> None:
+        self.id = f"{self.kind}-{hashlib.sha256((url or target).encode()).hexdigest()[:16]}"
+        """Its name in the state file; a digest, since a URL may be a secret."""
         self._settings = settings
         self._node = node
         self._target = target
         self._repeat = settings.alerts.repeat
         self._least = SEVERITIES.index(settings.alerts.min_severity)
         self._unsent: dict[Labels, Alert] = {}
-        self._told = -math.inf
+        self._remind_at = -math.inf
+        self._notified_at: float | None = None
         self._sent_at: float | None = None
         self._failure = ""
 
@@ -66,14 +70,36 @@ class Receiver(ABC):
             "error": self._failure,
         }
 
-    async def update(self, changed: Sequence[Alert], firing: Mapping[Labels, Alert]) -> None:
-        """Send what has *changed* with all that is *firing*, if there is news or a reminder is due."""
+    def state(self) -> ReceiverState:
+        return ReceiverState(list(self._unsent.values()), self._notified_at)
+
+    def restore(self, state: ReceiverState) -> None:
+        """Continue from the *state* of the node's previous run."""
+        self.queue(state.unsent)
+        self._notified_at = state.notified_at
+        if state.notified_at is not None:
+            elapsed = max(0.0, time.time() - state.notified_at)
+            self._remind_at = trio.current_time() + self._repeat - elapsed
+
+    def queue(self, changed: Sequence[Alert]) -> None:
+        """Keep these for the next :meth:`update`."""
         self._unsent |= {alert.key: alert for alert in changed if alert.rank >= self._least}
         self._unsent = dict(list(self._unsent.items())[-MAX_UNSENT:])
-        alerts = [one for one in {**self._unsent, **firing}.values() if one.rank >= self._least]
-        due = self._unsent or trio.current_time() >= self._told + self._repeat
+
+    async def update(self, firing: Mapping[Labels, Alert]) -> None:
+        """Send what is queued with all that is *firing*, if there is news or a reminder is due."""
+        news = dict(self._unsent)
+        wanted = {key: one for key, one in firing.items() if one.rank >= self._least}
+        alerts = list((news | wanted).values())
+        due = news or trio.current_time() >= self._remind_at
         if alerts and due and await self.send(alerts):
-            self._unsent, self._told = {}, trio.current_time()
+            self._unsent = {k: one for k, one in self._unsent.items() if news.get(k) is not one}
+            self._remind_at, self._notified_at = trio.current_time() + self._repeat, time.time()
+
+    async def test(self, alert: Alert) -> None:
+        """Send *alert* now. It is retried like any other, so that the error ends with its cause."""
+        if not await self.send([alert]):
+            self._unsent[alert.key] = alert
 
     async def send(self, alerts: Sequence[Alert]) -> bool:
         """Whether they were taken."""
@@ -108,7 +134,7 @@ class Webhook(Receiver):
 
     def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
         self._endpoint = _endpoint(settings, url, "webhook")
-        super().__init__(settings, node, self._endpoint.name)
+        super().__init__(settings, node, self._endpoint.name, url)
 
     async def _send(self, alerts: Sequence[Alert]) -> None:
         records = []
@@ -144,8 +170,12 @@ class Alertmanager(Receiver):
 
     def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
         self._endpoint = _endpoint(settings, url, "alertmanagers", "/api/v2/alerts")
-        super().__init__(settings, node, self._endpoint.name)
+        super().__init__(settings, node, self._endpoint.name, url)
         self._repeat, self._least = RESEND, 0
+
+    def state(self) -> ReceiverState:
+        # It drops duplicates itself, and saving the time would cost a write each minute.
+        return super().state()._replace(notified_at=None)
 
     async def _send(self, alerts: Sequence[Alert]) -> None:
         until = timestamp(time.time() + 4 * max(RESEND, self._settings.alerts.interval))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import trio
 
@@ -14,9 +15,15 @@ from novacron.errors import ConflictError, MonitoringError
 from novacron.monitoring import exposition
 from novacron.monitoring.alerts import receivers, rules
 from novacron.monitoring.alerts.core import Alert, Evaluation
+from novacron.monitoring.alerts.promql import Labels
+from novacron.monitoring.alerts.state_file import AlertState, StateFile
 from novacron.monitoring.series import Series
 
 log = logging.getLogger("novacron.alerts")
+
+MIN_WARM_UP_SECONDS = 5.0
+"""After a restart, alerts keep their state for two intervals and at least this long. Metrics of VMs
+and peers appear only after READY; without them an alert would resolve, and then fire again."""
 
 
 class NoReceiverError(MonitoringError, ConflictError):
@@ -29,6 +36,7 @@ class Alerting:
     """The alerts of the *node* that runs *since* then. To make it blocks on the disk.
 
     *rule_set* is what the settings' rule files held when they were read; by default they are read now.
+    The file at *state_path* carries alerts over a restart.
     """
 
     def __init__(
@@ -37,6 +45,7 @@ class Alerting:
         node: str,
         since: float,
         series: Callable[[], list[Series]],
+        state_path: Path,
         rule_set: rules.RuleSet | None = None,
     ) -> None:
         self._interval = settings.alerts.interval
@@ -50,6 +59,10 @@ class Alerting:
         self._receivers = receivers.configured(settings, node)
         self._evaluated = trio.Event()
         self._evaluated_at = since
+        self._file = StateFile(state_path)
+        self._restored = self._file.load()
+        self._evaluation.active = {alert.key: alert for alert in self._restored.active}
+        self._warm_at: float | None = None
         self._stepping = trio.Lock()
         self._rules_replaced = trio.Event()
 
@@ -64,18 +77,41 @@ class Alerting:
     async def run(self) -> None:
         while True:
             self._rules_replaced = trio.Event()
-            changed = await self.evaluate()
+            await self.evaluate()
+            # Before the delivery: a crash may repeat a message, but loses none.
+            await self._save()
             async with trio.open_nursery() as nursery:
                 for receiver in self._receivers:
-                    nursery.start_soon(receiver.update, changed, self._evaluation.firing())
+                    nursery.start_soon(self._deliver, receiver)
                 with trio.move_on_after(self._interval):
                     await self._rules_replaced.wait()
 
+    async def _deliver(self, receiver: receivers.Receiver) -> None:
+        await receiver.update(self._evaluation.firing())
+        await self._save()
+
+    async def _save(self) -> None:
+        states = {receiver.id: receiver.state() for receiver in self._receivers}
+        await self._file.save(AlertState(list(self._evaluation.active.values()), states))
+
+    def _resume(self) -> float:
+        """Give the receivers their saved state; returns when the warm-up ends, on Trio's clock."""
+        for receiver in self._receivers:
+            if (state := self._restored.receivers.get(receiver.id)) is not None:
+                receiver.restore(state)
+        return trio.current_time() + max(MIN_WARM_UP_SECONDS, 2 * self._interval)
+
     async def evaluate(self) -> list[Alert]:
-        """Returns the alerts that have changed."""
+        """Returns the alerts that have changed, which are queued for the receivers."""
+        if self._warm_at is None:
+            self._warm_at = self._resume()
+        warming = trio.current_time() < self._warm_at
+        held = {alert.key for alert in self._restored.active} if warming else set()
         now = time.time()
         async with self._stepping:
-            changed = await trio.to_thread.run_sync(self._step, now, self._series())
+            changed = await trio.to_thread.run_sync(self._step, now, self._series(), held)
+        for receiver in self._receivers:
+            receiver.queue(changed)
         self._evaluated_at = now
         self._evaluated.set()
         for alert in changed:
@@ -83,20 +119,21 @@ class Alerting:
             log.log(level, "%s: %s", alert.state, alert.summary, extra={"alert": alert.name})
         return changed
 
-    def _step(self, now: float, series: list[Series]) -> list[Alert]:
+    def _step(self, now: float, series: list[Series], held: set[Labels]) -> list[Alert]:
         # What a Prometheus that scrapes this node would add.
-        target = frozenset({("job", "novacron"), ("instance", self._node)})
+        target = {"job": "novacron", "instance": self._node}
         samples = [
-            (sample.name, target.union(sample.labels.items()), float(sample.value))
+            (sample.name, _scraped(sample.labels, target), float(sample.value))
             for family in exposition.registry_of(series).collect()
             for sample in family.samples
             if sample.name in self._metrics
         ]
-        return self._evaluation.step(now, [*samples, ("up", target, 1.0)])
+        return self._evaluation.step(now, [*samples, ("up", _scraped({}, target), 1.0)], held)
 
     async def view(self) -> JsonObject:
         await self._evaluated.wait()
         active = self._evaluation.active.values()
+        unsaved = [self._file.failure] if self._file.failure else []
         return {
             "alerts": [
                 {
@@ -113,7 +150,7 @@ class Alerting:
             ],
             "evaluated_at": self._evaluated_at,
             "receivers": [receiver.view() for receiver in self._receivers],
-            "problems": self.problems + self._evaluation.problems,
+            "problems": [*self.problems, *self._evaluation.problems, *unsaved],
         }
 
     def rules(self) -> JsonObject:
@@ -142,5 +179,17 @@ class Alerting:
         alert = Alert(labels, {"summary": summary}, "firing", time.time())
         async with trio.open_nursery() as nursery:
             for receiver in self._receivers:
-                nursery.start_soon(receiver.send, [alert])
+                nursery.start_soon(receiver.test, alert)
         return {"receivers": [receiver.view() for receiver in self._receivers]}
+
+
+def _scraped(exposed: Mapping[str, str], target: Mapping[str, str]) -> Labels:
+    """The labels that Prometheus stores for a sample: none that is empty, and ``exported_`` before
+    each that collides with one of the *target*."""
+    labels = {name: value for name, value in exposed.items() if value}
+    for name in target.keys() & labels.keys():
+        renamed = name
+        while renamed in labels:
+            renamed = f"exported_{renamed}"
+        labels[renamed] = labels[name]
+    return frozenset({**labels, **target}.items())

@@ -17,8 +17,15 @@ from novacron.record import Record
 
 _log = logging.getLogger("novacron.readiness")
 
-_runs = observe.Counter("novacron_job_runs_total", "Runs of background jobs.", ("job", "outcome"))
-_seconds = observe.Histogram("novacron_job_seconds", "Duration of background jobs.", ("job",))
+# Prometheus renames the released label `job` to `exported_job`; its twin `job_name` keeps its name.
+_runs = observe.Counter(
+    "novacron_job_runs_total",
+    "Runs of background jobs. Select by job_name: Prometheus renames job.",
+    ("job", "outcome", "job_name"),
+)
+_seconds = observe.Histogram(
+    "novacron_job_seconds", "Duration of background jobs.", ("job", "job_name")
+)
 
 
 class Job(Record):
@@ -77,8 +84,8 @@ class BackgroundJobs(ObservableComponent):
                 outcome = "failed"
                 _log.warning("background job failed: %s", exc, extra={"job": job.name})
             self._last[job.name] = outcome
-            _runs.inc(job.name, outcome)
-            _seconds.observe(trio.current_time() - began, job.name)
+            _runs.inc(job.name, outcome, job.name)
+            _seconds.observe(trio.current_time() - began, job.name, job.name)
 
     def statistics(self) -> Mapping[str, Any]:
         return {"jobs": {job.name: self._last.get(job.name, "waiting") for job in self.jobs()}}

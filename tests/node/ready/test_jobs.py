@@ -22,7 +22,7 @@ class Machine:
 def runs(job: str, outcome: str) -> float:
     [family] = [f for f in observe.collect() if f.name == "novacron_job_runs_total"]
     values: dict[Any, float] = family.values  # type: ignore[attr-defined]
-    return values.get((job, outcome), 0.0)
+    return values.get((job, outcome, job), 0.0)
 
 
 async def test_a_job_that_fails_is_counted_and_runs_again(autojump_clock: object) -> None:

@@ -1,0 +1,109 @@
+"""What a restart must not forget about alerts: which are active, and what each receiver has got."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from novacron import documents
+from novacron.durable import write_durably
+from novacron.monitoring.alerts.core import Alert
+from novacron.record import Record
+
+log = logging.getLogger("novacron.alerts")
+
+WRITE_TIMEOUT_SECONDS = 5.0
+"""A disk that hangs must not hold back the alert about it."""
+
+
+class ReceiverState(Record):
+    unsent: list[Alert]
+    notified_at: float | None
+    """When it last got the firing alerts, in seconds since the epoch; None: it is to get them now."""
+
+
+class AlertState(Record):
+    active: list[Alert]
+    receivers: dict[str, ReceiverState]
+    """By the receiver's id."""
+
+
+class StateFile:
+    """The file at *path*. It is written only when an alert begins, fires, ends or is delivered."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._saved = _essence(AlertState([], {}))
+        # A write that was abandoned keeps the token, so it cannot overtake a later one.
+        self._limiter = trio.CapacityLimiter(1)
+        self.failure = ""
+        """Why the last write failed, until one succeeds."""
+
+    def load(self) -> AlertState:
+        """The saved state, or an empty one if the file is missing or unusable. Blocks."""
+        try:
+            body = documents.decode(self._path.read_bytes())
+            receivers = {
+                id: ReceiverState(_alerts(one["unsent"]), one["notified_at"])
+                for id, one in body["receivers"].items()
+            }
+            state = AlertState(_alerts(body["active"]), receivers)
+        except FileNotFoundError:
+            return AlertState([], {})
+        except (OSError, ValueError, KeyError, TypeError) as exc:
+            log.warning("alerts start without their earlier state: %s: %s", self._path, exc)
+            return AlertState([], {})
+        self._saved = _essence(state)
+        return state
+
+    async def save(self, state: AlertState) -> None:
+        """Write *state* if it has changed, also while the node stops. Raises nothing."""
+        essence = _essence(state)
+        if essence == self._saved and not self.failure:
+            return
+        # Before the write: another caller must compare with what will be on the disk.
+        self._saved = essence
+        why = f"no answer within {WRITE_TIMEOUT_SECONDS:g} s"
+        with trio.move_on_after(WRITE_TIMEOUT_SECONDS) as scope:
+            scope.shield = True
+            try:
+                await trio.to_thread.run_sync(
+                    self._write, state, abandon_on_cancel=True, limiter=self._limiter
+                )
+                self.failure = ""
+                return
+            except OSError as exc:
+                why = exc.strerror or str(exc)
+        failure = f"a restart would forget alerts: cannot write {self._path}: {why}"
+        if failure != self.failure:
+            log.warning("%s", failure)
+        self.failure = failure
+
+    def _write(self, state: AlertState) -> None:
+        receivers = {
+            id: one._asdict() | {"unsent": [alert._asdict() for alert in one.unsent]}
+            for id, one in state.receivers.items()
+        }
+        active = [alert._asdict() for alert in state.active]
+        body = {"version": 1, "active": active, "receivers": receivers}
+        write_durably(self._path, documents.encode(body))
+
+
+def _alerts(stored: list[dict[str, Any]]) -> list[Alert]:
+    return [Alert._read(one) for one in stored]
+
+
+def _essence(state: AlertState) -> object:
+    """*state* without annotations, whose values may differ at each evaluation."""
+
+    def of(alerts: list[Alert]) -> object:
+        return {(alert.key, alert.state, alert.since) for alert in alerts}
+
+    return of(state.active), {
+        id: (of(one.unsent), one.notified_at)
+        for id, one in state.receivers.items()
+        if one.unsent or one.notified_at is not None
+    }
