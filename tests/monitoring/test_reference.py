@@ -31,6 +31,9 @@ def test_every_metric_follows_the_naming_conventions(generator: dict[str, Any]) 
         assert not name.endswith(("_ms", "_milliseconds", "_kb", "_mb", "_mib")), name
         assert meaning, name
         assert all(re.fullmatch(r"[a-z][a-z0-9_]*", label) for label in labels), name
+        # Prometheus renames these two, so a released one needs a twin.
+        assert "instance" not in labels, name
+        assert "job" not in labels or "job_name" in labels, name
 
 
 def test_no_counter_shares_its_name_with_another_metric(generator: dict[str, Any]) -> None:
