@@ -34,7 +34,7 @@ class Events:
 
     def __init__(self) -> None:
         self._kept: deque[Event] = deque(maxlen=KEPT)
-        self._next = int(time.time() * 1000)
+        self._first = self._next = int(time.time() * 1000)
         self._changed = trio.Event()
 
     @property
@@ -55,16 +55,16 @@ class Events:
         kind: str | None = None,
         name: str | None = None,
     ) -> JsonObject:
-        """Events past the number *after*; None: only what is yet to come. Waits up to *wait* seconds
-        for the first."""
+        """Events past the number *after*; None: only what is yet to come; 0: all of this run. Waits up to
+        *wait* seconds for the first, unless the reader has missed some."""
         position = self._next - 1 if after is None else after
         with trio.move_on_after(wait):
-            while not self.since(position, kind, name):
+            while not (self.since(position, kind, name) or self.missed(position)):
                 await self._changed.wait()
         return {
             "events": [event._asdict() for event in self.since(position, kind, name)],
             "next": self._next - 1,
-            "lost": self.lost(position),
+            "lost": self.missed(position),
         }
 
     async def wait_past(self, position: int) -> None:
@@ -75,6 +75,10 @@ class Events:
     def lost(self, position: int) -> bool:
         """Whether some that came after *position* are gone, or it is no number of this run."""
         return not 0 <= self._next - 1 - position <= len(self._kept)
+
+    def missed(self, after: int) -> bool:
+        """As :meth:`lost`, for a client of the API: its 0 means the start of this run."""
+        return self.lost(after or self._first - 1)
 
     def subjects_since(self, position: int, kind: str) -> set[str] | None:
         """The ids of what has changed past *position*; None: some events are lost."""

@@ -36,7 +36,6 @@ async def first_event(node: LocalNode, of: LocalNode, token: str) -> Any:
     url = f"ws://127.0.0.1:{node.ports['api']}/api/v1/nodes/{of.id}/events?after=0&kind=node"
     headers = [(b"authorization", f"Bearer {token}".encode())]
     async with open_websocket_url(url, extra_headers=headers) as stream:
-        assert json.loads(await stream.get_message()) == {"lost": True}
         return json.loads(await stream.get_message())
 
 

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.alerts import Alerts
 from novacron.api.operations.operation import Group, opened, operation
-from novacron.api.operations.tasks import Tasks
 from novacron.api.operations.trust import Trust
 from novacron.component import JsonObject
 
@@ -31,7 +30,8 @@ class ClusterActivity(Group):
 
         async def local(caller: Caller, request: ReadEvents) -> JsonObject:
             await opened(self._services)
-            return await Tasks(self._services).events(caller, request)
+            events = self._orchestration.events
+            return await events.read(request.after, request.wait, request.kind, request.name)
 
         reader = await self._reader(caller, request.node)
         return await reader.events(request, local)

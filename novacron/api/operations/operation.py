@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from novacron.api.errors import NotHereError
+from novacron.api.errors import InvalidRequestError, NotHereError
 from novacron.component import JsonObject
 from novacron.record import Record
 
@@ -190,3 +190,17 @@ def directed(prefix: str, path: str) -> tuple[str, str]:
     start = f"{prefix}/nodes/"
     node, slash, rest = path.removeprefix(start).partition("/")
     return (node, f"{prefix}/{rest}") if path.startswith(start) and slash and node else ("", path)
+
+
+def with_node(prefix: str, path: str, node: str) -> str:
+    """*path* of a call whose header ``Novacron-Node`` names *node*, in the form ``/nodes/NODE/…``.
+
+    Raises InvalidRequestError: that is no node's name, or the path names another.
+    """
+    if not path.startswith(prefix + "/"):
+        return path
+    in_path, rest = directed(prefix, path)
+    if "/" in node or in_path.lower() not in ("", node.lower()):
+        fault = "the path names another node" if in_path else "it is not a node's name or id"
+        raise InvalidRequestError([("header.Novacron-Node", fault)])
+    return f"{prefix}/nodes/{node}{rest.removeprefix(prefix)}"

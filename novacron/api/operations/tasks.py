@@ -34,7 +34,13 @@ class Tasks(Group):
     @operation("event.list", "GET /events", action="vm.read", answer="EventList", lasts="wait")
     async def events(self, caller: Caller, request: requests.ReadEvents) -> JsonObject:
         """What changed after a number: ask again with `next` as `after`. With `wait`, the answer is held
-        until there is something. `lost` says that the node no longer has all that came since."""
+        until there is something. `lost` says that the node no longer has all that came since.
+        With `kind=task` and a task's id as `name`, it follows that task on whichever node it runs."""
+        # Here: no boot needs it.
+        from novacron.api.task_events import TaskEvents
+
+        if task := await TaskEvents.find(self._orchestration, caller, request):
+            return await task.read(request.after, request.wait)
         return await self._orchestration.events.read(
             request.after, request.wait, request.kind, request.name
         )

@@ -24,7 +24,7 @@ from novacron.api.errors import (
     UpgradeRequiredError,
 )
 from novacron.api.operations.caller import Caller
-from novacron.api.operations.operation import directed
+from novacron.api.operations.operation import directed, with_node
 from novacron.api.rest.call import Call, Disconnected, lingering, replay
 from novacron.api.rest.problems import incident_of, problem_of, status_of
 from novacron.api.rest.router import PREFIX, Router
@@ -171,6 +171,9 @@ class Gate:
             _denied.inc("rate")
             raise
         self._count(call)
+        if named := find_header(call.scope["headers"], b"novacron-node"):
+            # One spelling from here on, also for the audit log.
+            call.scope["path"] = with_node(PREFIX, call.scope["path"], named.decode("latin-1"))
         node, path = directed(PREFIX, call.scope["path"])
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import resource
-from functools import cache
+from collections.abc import Awaitable, Callable
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -19,12 +20,14 @@ from novacron.http.websocket import WebSocket, text_frames
 from novacron.orchestration.events import Event, Events
 
 if TYPE_CHECKING:
+    from novacron.api.task_events import TaskEvents
     from novacron.orchestration.requests import FollowEvents
 
 SHARE = 0.75
 """The share of connections and open files that followers may take: calls and probes need the rest."""
 BATCH = 64
 """Events in one write; and clients that are written to before other tasks have their turn."""
+TASK_WAIT_SECONDS = 20.0
 
 _followers = observe.Gauge("novacron_api_event_followers", "WebSockets that follow the events.")
 
@@ -52,6 +55,26 @@ class Feed:
 
         Raises FeedFullError: too many follow already.
         """
+        # Before it opens: the client must get all that happens once it has seen it open.
+        position = events.number - 1 if request.after is None else request.after
+        client = _Client(stream, request, position)
+        await self._serve(
+            stream, partial(self._catch_up, events, client), partial(self._broadcast, events)
+        )
+
+    async def serve_task(self, task: TaskEvents, after: int | None, stream: WebSocket) -> None:
+        """As :meth:`serve`, for the events of one task."""
+
+        async def follow(position: int | None) -> None:
+            while not task.ended:
+                page = await task.read(position, TASK_WAIT_SECONDS)
+                position = page["next"]
+                for event in page["events"]:
+                    await stream.tell(event)
+
+        await self._serve(stream, partial(follow, after))
+
+    async def _serve(self, stream: WebSocket, *senders: Callable[[], Awaitable[None]]) -> None:
         if self._count >= self._most:
             raise FeedFullError(
                 "no more clients can follow the events",
@@ -59,14 +82,12 @@ class Feed:
                 remedy="raise api.max_connections and the limit of open files (LimitNOFILE=)",
                 key="api.max_connections",
             )
-        # Before it opens: the client must get all that happens once it has seen it open.
-        position = events.number - 1 if request.after is None else request.after
         self._add(1)
         try:
             await stream.accept()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._catch_up, events, _Client(stream, request, position))
-                nursery.start_soon(self._broadcast, events)
+                for sender in senders:
+                    nursery.start_soon(sender)
                 while await stream.receive() is not None:
                     pass
                 nursery.cancel_scope.cancel()
@@ -76,7 +97,7 @@ class Feed:
     async def _catch_up(self, events: Events, client: _Client) -> None:
         while True:
             while client.position != events.number - 1:
-                lost = events.lost(client.position)
+                lost = events.missed(client.position)
                 found = events.since(client.position, *client.filters)
                 client.position = events.number - 1
                 if lost:

@@ -27,6 +27,7 @@ from novacron.api.operations.operation import (
     request_record,
 )
 from novacron.api.rest.problems import problem_of, status_of
+from novacron.api.task_events import TaskEvents
 from novacron.api.websocket.consoles import Consoles
 from novacron.api.websocket.feed import Feed
 from novacron.component import JsonObject
@@ -98,8 +99,12 @@ class Streams(Group):
     async def events(
         self, caller: Caller, request: requests.FollowEvents, stream: WebSocket
     ) -> None:
-        """What changes, one text for each event; `{"lost": true}` where the node no longer has some."""
-        await self._feed.serve(self._orchestration.events, request, stream)
+        """What changes, one text for each event; `{"lost": true}` where the node no longer has some.
+        With `kind=task` and a task's id as `name`, it follows that task on whichever node it runs."""
+        if task := await TaskEvents.find(self._orchestration, caller, request):
+            await self._feed.serve_task(task, request.after, stream)
+        else:
+            await self._feed.serve(self._orchestration.events, request, stream)
 
     async def console(
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
@@ -252,6 +257,7 @@ class Streams(Group):
         await opened(self._services)
         forwarder = self._orchestration.forwarder
         owner = await forwarder.owner(request, caller.principal, node)
+        caller.here = bool(node)
 
         async def work(stream: WebSocket | Upload) -> None:
             if owner is None:

@@ -37,6 +37,7 @@ from novacron.orchestration.hosts.missing import MissingNode, missing_after, tim
 from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbours
 from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
+from novacron.orchestration.references import ID_LENGTH
 from novacron.security import Principal
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
@@ -54,6 +55,10 @@ ANSWER_WITHIN: Final = 28.0
 which node did not answer."""
 AT_ONCE: Final = 32
 """Calls under way to one node: half of what a session takes, which moves and others need as well."""
+HELD_AT_ONCE: Final = 24
+"""With more calls under way to a node, those that wait for news poll instead: followers must leave room for
+other calls, such as the one that cancels their task."""
+POLL_INTERVAL_SECONDS: Final = 0.5
 WINDOW: Final = 4 * MIB
 """Bytes on their way in a stream."""
 _TASKS: Final = 4096
@@ -107,7 +112,7 @@ class Forwarder:
             neighbour = await self._neighbours.owner(vm, self._names.still_has_name)
             return neighbour.node if neighbour else None
         if task := getattr(request, "task", None):
-            return await self._owner_of_task(task, principal)
+            return await self.owner_of_task(task, principal)
         if entry := getattr(request, "entry", None):
             return await self._owner_of_trash_entry(entry, principal)
         return None
@@ -139,6 +144,9 @@ class Forwarder:
           NovaCronError: as it would here.
         """
         limiter = self._turns.setdefault(node.id, trio.CapacityLimiter(AT_ONCE))
+        if limiter.borrowed_tokens >= HELD_AT_ONCE and (wait := getattr(request, "wait", 0)):
+            await trio.sleep(min(wait, POLL_INTERVAL_SECONDS))
+            request = request.model_copy(update={"wait": 0.0})
         async with limiter:
             answer: JsonObject = await self._ask(
                 node, CALL, _call(operation, request, principal), ANSWER_WITHIN + lasts
@@ -234,7 +242,11 @@ class Forwarder:
         while len(self._tasks) > _TASKS:
             self._tasks.popitem(last=False)
 
-    async def _owner_of_task(self, reference: str, principal: Principal) -> Node | None:
+    async def owner_of_task(self, reference: str, principal: Principal) -> Node | None:
+        """The other node that has the task; None: this one, or none.
+
+        Raises VmUnresponsiveError: *reference* is a whole id, and a node that cannot be asked may have it.
+        """
         if self._own_tasks.has(reference) or not self._peers.all():
             return None
         if reference in self._tasks:
@@ -242,9 +254,17 @@ class Forwarder:
         # This node has restarted meanwhile, or another one was asked for it.
         from novacron.orchestration.requests import WatchTask
 
-        found = await self.ask_each("task.read", WatchTask(task=reference), principal)
+        found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
         for node, task in found:
             self._remember(task["id"], node)
+        silent = [one.node.name for one in missing if one.reason == "unreachable"]
+        # A program must try again, and not conclude that its task is gone. A short id may be a typo.
+        if silent and not found and len(reference) == ID_LENGTH:
+            raise VmUnresponsiveError(
+                f"cannot find task {reference}",
+                why=f"no node that answers has it, and {', '.join(silent)} cannot be reached",
+                remedy="try again; `novacron nodes` shows which nodes are up",
+            )
         return found[0][0] if found else None
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import trio
 
 from novacron.component import JsonObject
@@ -38,6 +40,14 @@ class Entry:
         self.rollback_lock = trio.Lock()
         self.retrying_rollback = False
         """Whether the ended task holds its resources again, to finish its rollback."""
+
+    @classmethod
+    def restored(cls, task: Task) -> Entry:
+        """A task of an earlier run. Versions are not stored, and clients wait for one above the last that
+        they saw: its age in milliseconds is above any of those."""
+        entry = cls(task)
+        entry.version += max(0, int((time.time() - task.created_at) * 1000))
+        return entry
 
     def view(self) -> JsonObject:
         return self.task.view() | {"version": self.version, "progress": self.progress._asdict()}

@@ -214,7 +214,7 @@ class Tasks:
         """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
         tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
-            entry = self._entries[task.id] = Entry(task)
+            entry = self._entries[task.id] = Entry.restored(task)
             if task.state not in ENDED or task.undo:
                 self._unfinished[task.id] = entry
 

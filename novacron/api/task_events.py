@@ -1,0 +1,86 @@
+"""The events of one task, for a client whose position in this node's feed cannot yield them: the task runs on
+another node, or the position is from before a restart.
+
+They are made from the task itself and numbered by its ``version``, so a client can resume with them on any node.
+Each holds the task's present state; a client that falls behind skips the states in between.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.events import Event
+from novacron.orchestration.requests import FollowEvents, WatchTask
+from novacron.orchestration.tasks.queue import ENDED
+
+if TYPE_CHECKING:
+    from novacron.api.operations.caller import Caller
+    from novacron.orchestration.component import Orchestration
+    from novacron.orchestration.peers import Node
+
+_TASK_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+
+class TaskEvents:
+    """Args:
+    owner: The node that has the task; None: this one.
+    """
+
+    def __init__(
+        self, orchestration: Orchestration, caller: Caller, id: str, owner: Node | None
+    ) -> None:
+        self._orchestration = orchestration
+        self._caller = caller
+        self._id = id
+        self._owner = owner
+        self.ended = False
+        """Whether the task had ended when it was read last."""
+
+    @classmethod
+    async def find(
+        cls, orchestration: Orchestration, caller: Caller, request: FollowEvents
+    ) -> TaskEvents | None:
+        """None: this node's feed answers *request*, as it does whenever the caller has named the node.
+
+        Raises VmUnresponsiveError: a node that may have the task cannot be asked.
+        """
+        id, after = (request.name or "").lower(), request.after
+        if request.kind != "task" or caller.here or not _TASK_ID.fullmatch(id):
+            return None
+        if not orchestration.tasks.has(id):
+            owner = await orchestration.forwarder.owner_of_task(id, caller.principal)
+            return None if owner is None else cls(orchestration, caller, id, owner)
+        feed = orchestration.events
+        if after is not None and not feed.missed(after) and (after or feed.since(0, "task", id)):
+            return None
+        return cls(orchestration, caller, id, None)
+
+    async def read(self, after: int | None, wait_seconds: float) -> JsonObject:
+        """As :meth:`Events.read`. Raises NovaCronError: the task's node does not answer."""
+        deadline = trio.current_time() + wait_seconds
+        task = await self._watch(0, 0.0)
+        # Any other number, such as one of a node's feed, says that the client lacks the present state.
+        if task["version"] == after and wait_seconds:
+            if task["state"] in ENDED:
+                await trio.sleep_until(deadline)
+            else:
+                task = await self._watch(task["version"], wait_seconds)
+        self.ended = task["state"] in ENDED
+        data = {"task": task["kind"], "state": task["state"]}
+        at = task["finished_at"] or time.time()
+        event = Event(task["version"], at, "task", self._id, task["subject"], data)
+        events = [] if event.number == after else [event._asdict()]
+        return {"events": events, "next": event.number, "lost": False}
+
+    async def _watch(self, version: int, wait_seconds: float) -> JsonObject:
+        if self._owner is None:
+            return await self._orchestration.tasks.watch(self._id, version, wait_seconds)
+        request = WatchTask(task=self._id, version=version, wait=wait_seconds)
+        return await self._orchestration.forwarder.ask(
+            self._owner, "task.read", request, self._caller.principal, lasts=wait_seconds
+        )
