@@ -126,6 +126,7 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
         again = await tasks.enqueue(Make(name="other"), "db", resumes=True)
         while not (tmp_path / "disk").exists() or not (tmp_path / "other").exists():
             await trio.sleep(0.01)
+        seen = tasks.view(task.id)["version"]
 
     async def second(running):
         assert not (tmp_path / "other").exists()
@@ -134,6 +135,7 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
     async with tasks_on(tmp_path, prepare=lambda tasks: handle(tasks, second)) as tasks:
         assert not (tmp_path / "disk").exists()
         assert tasks.view(task.id)["error"]["code"] == "task.cut_off"
+        assert tasks.view(task.id)["version"] > seen
         assert (await tasks.ended(again.id)).state == "done"
 
 
