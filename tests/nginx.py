@@ -53,8 +53,10 @@ class Nginx:
 
 
 @contextmanager
-def nginx(folder: Path, upstream: str) -> Iterator[Nginx]:
-    """nginx with its files in *folder*, before the node at *upstream* (host:port, without TLS).
+def nginx(folder: Path, upstream: str, node_ca: Path | None = None) -> Iterator[Nginx]:
+    """nginx with its files in *folder*, before the node at *upstream* (host:port).
+
+    With *node_ca*, the node speaks TLS, and the file is edited as its comments say.
 
     The node need not run yet, and may restart on the same port; nginx answers 502 meanwhile.
     """
@@ -72,6 +74,11 @@ def nginx(folder: Path, upstream: str) -> Iterator[Nginx]:
     }.items():
         assert site.count(shipped) == 1, shipped
         site = site.replace(shipped, here)
+    if node_ca is not None:
+        site = site.replace("http://novacron", "https://novacron").replace("grpc://", "grpcs://")
+        site = site.replace("#proxy_ssl", "proxy_ssl").replace("#grpc_ssl", "grpc_ssl")
+        site = site.replace("/etc/nginx/novacron-ca.pem", f'"{node_ca}"')
+        site = site.replace("node-a;", "localhost;")
     (folder / "novacron.conf").write_text(site)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     (folder / "nginx.conf").write_text(

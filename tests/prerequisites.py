@@ -30,7 +30,7 @@ PROGRAMS_OF_NODES = {
     "integration/test_machine_": _QEMU,
     "integration/test_monitoring.py": _QEMU,
     "integration/test_placement.py": _QEMU,
-    "integration/test_web_page.py": (*_QEMU, "chromium-headless-shell", "npm"),
+    "integration/test_web_page": (*_QEMU, "chromium-headless-shell", "npm"),
     "model/": _QEMU,
     "orchestration/": _QEMU,
     "trials/": (*_QEMU, "etcd"),

@@ -134,7 +134,7 @@ class ForwardedCalls:
         decision = decide(caller.principal, action)
         if decision.allowed:
             return
-        details = {"reason": ForbiddenError.code, "why": decision.why, "via": caller.via}
+        details = {"reason": ForbiddenError.code, "why": decision.why, **_origin(caller)}
         try:
             await self._audit.append_denied(action, str(caller), target, caller.via, details)
         except NovaCronError as exc:
@@ -148,8 +148,14 @@ class ForwardedCalls:
             target=caller.target or target,
             outcome=outcome,
             source=caller.via,
-            details={"via": caller.via},
+            details=_origin(caller),
         )
+
+
+def _origin(caller: Caller) -> dict[str, str]:
+    """For the audit log: the forwarding node, and the client's address if that node names it."""
+    address = caller.principal.address
+    return {"via": caller.via, "client": address} if address else {"via": caller.via}
 
 
 def _target(row: Operation | StreamRow, request: BaseModel) -> str:
@@ -175,6 +181,7 @@ def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any,
             body.caller.name[:_LONGEST],
             role,
             body.caller.resources,
+            body.caller.address[:_LONGEST],
         )
     except (KeyError, TypeError, ValueError, ValidationError) as exc:
         # Without the values: they may be secrets.

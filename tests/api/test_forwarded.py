@@ -85,6 +85,14 @@ async def test_a_machine_is_started_from_another_node_and_its_task_followed(pair
     assert begun["details"]["via"] == "a"
 
 
+async def test_the_vms_node_records_the_client_behind_a_trusted_proxy(pair: Pair) -> None:
+    for proxy, client_address in (("192.0.2.7", "198.51.100.1"), ("192.0.2.8", "192.0.2.7")):
+        async with calling(pair.a, Role.OPERATOR, trusted_proxies=(proxy,)) as client:
+            await client.post("/api/v1/vms/web/start", headers={"x-forwarded-for": "198.51.100.1"})
+        record = pair.on_record(pair.b, "vm.start")[-1]
+        assert (record["source"], record["details"]["client"]) == ("a", client_address)
+
+
 @pytest.mark.parametrize(
     ("method", "path", "status"),
     [

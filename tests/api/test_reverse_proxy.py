@@ -143,7 +143,10 @@ async def test_the_prefix_may_be_stripped_or_not_and_a_reload_changes_it(node: N
         assert (await client.get(f"/lab/vms{WHOAMI}", headers=token)).status_code == 404
 
 
-async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(node: Node, tmp_path: Path) -> None:
+@pytest.mark.parametrize("tls", ["off", "on"])
+async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(
+    node: Node, tmp_path: Path, tls: str
+) -> None:
     assert node.orchestration is not None
     token = await node.token(Role.OPERATOR)
     forged = {"x-forwarded-for": CLIENT, "x-forwarded-host": "other"}
@@ -155,8 +158,10 @@ async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(node: Node, tmp_p
             await trio.sleep(0.01)
         yield b"x" * 2 * MIB
 
-    async with serving(node.api(trusted_proxies=(PROXY_ADDRESS,), path_prefix=PATH_PREFIX)):
-        with nginx(tmp_path / "nginx", node.view.addresses["rest"]) as proxy:
+    node_ca = node.directory.pki / "ca.pem" if tls == "on" else None
+    api = node.api(trusted_proxies=(PROXY_ADDRESS,), path_prefix=PATH_PREFIX, tls=tls)
+    async with serving(api):
+        with nginx(tmp_path / "nginx", node.view.addresses["rest"], node_ca) as proxy:
             page = forged | {"origin": proxy.origin}
             options = {"verify": proxy.tls_context(), "trust_env": False, "timeout": 60}
             async with httpx.AsyncClient(headers=page, **options) as client:

@@ -24,7 +24,7 @@ from tests.host.manual import CHECKOUT
 
 CACHE = CHECKOUT / ".lab/host"
 BASE_PACKAGES = ("systemd-sysv", "dbus", "sudo", "python3", "openssh-client", "man-db")
-DOWNLOADED_PACKAGES = ("etcd-server", "python3-venv", "needrestart")
+DOWNLOADED_PACKAGES = ("etcd-server", "python3-venv", "needrestart", "nginx")
 """Left in apt's cache, so that a host without a network can install them."""
 PACKAGED = (
     "configs",

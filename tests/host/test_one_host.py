@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
+from pathlib import Path
 
 import pytest
 
+from bench.servers.tls import Tls
 from tests.host import guests, manual
 from tests.host.guests import boot_id, in_guest
 from tests.host.hosts import Host, Site, wait_for
@@ -123,6 +126,31 @@ def test_an_administrator_needs_no_sudo(host: Host) -> None:
     host.run("novacron database backup mine.backup; test -O mine.backup")
     host.run("novacron audit verify")
     assert host.run("sudo find /var/lib/novacron ! -user novacron ! -user novacron-vm") == ""
+
+
+def test_a_reload_puts_the_page_behind_the_shipped_nginx(host: Host, tmp_path: Path) -> None:
+    tls = Tls(tmp_path)
+    certificate, key = tls.issue("proxy", names=[host.name])
+    host.path("/etc/ssl/private").mkdir(mode=0o700, exist_ok=True)
+    host.path("/etc/ssl/private/novacron-proxy.key").write_bytes(key.read_bytes())
+    host.path("/etc/ssl/certs/novacron-proxy.pem").write_bytes(certificate.read_bytes())
+    host.put(tls.ca_certificate, "proxy-ca.pem")
+    host.put(Path(__file__).with_name("page_visit.py"), "page_visit.py")
+    host.novacron("token create page --role operator --output page.token")
+
+    node = host.main_pid("novacron")
+    host.configure(api={"trusted_proxies": ["127.0.0.2"], "path_prefix": "/novacron"})
+    host.follow("Behind a reverse proxy")
+    visit = f"python3 page_visit.py https://{host.name}:8443/novacron proxy-ca.pem"
+    wait_for(lambda: host.succeeds(visit), "nginx and the node to reload")
+    assert host.main_pid("novacron") == node
+
+    statuses = json.loads(host.run(f"{visit} page.token"))
+    assert statuses == {"login": 200, "change": 200, "foreign": 403, "websocket": 101}
+    records = map(json.loads, host.novacron("audit export").splitlines())
+    logins = [record for record in records if record.get("action") == "session.open"]
+    assert [record["source"] for record in logins] == [host.address]
+    host.run("sudo systemctl disable --now nginx")
 
 
 def test_vms_outlive_restarts_of_every_service(host: Host, db: str) -> None:

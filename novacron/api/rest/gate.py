@@ -201,6 +201,8 @@ class Gate:
             receive = self._parts(call, receive)
         else:
             receive = replay(await self._read_body(call, receive), receive)
+        if RULES[action].changes:
+            call.principal = call.principal._replace(address=call.source)
         call.caller = Caller(call.principal, private=is_encrypted(call.scope))
         call.scope["state"]["caller"] = call.caller
         if stream or call.scope["state"].get("lasts"):

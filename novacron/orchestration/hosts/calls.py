@@ -73,6 +73,8 @@ class ForwardedCaller(PeerMessage):
     name: str
     role: Role
     resources: tuple[str, ...]
+    address: str = ""
+    """Of the client, as the forwarding node saw it or its trusted proxy reported it."""
 
 
 class ForwardedRequest(PeerMessage):

@@ -278,6 +278,7 @@ def _call(name: str, request: BaseModel, principal: Principal) -> ForwardedReque
             name=principal.name,
             role=principal.role,
             resources=tuple(principal.resources),
+            address=principal.address,
         ),
     )
 

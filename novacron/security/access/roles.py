@@ -42,3 +42,5 @@ class Principal(Record):
     role: Role
     resources: tuple[str, ...] = ("*",)
     """Patterns that narrow the role; see :mod:`novacron.security.access.resources`."""
+    address: str = ""
+    """The client's IP address, for the audit log of a node that a change is forwarded to."""

@@ -1,0 +1,53 @@
+"""The web page in Chromium, through the shipped nginx configuration: over TLS, below a path."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from bench.browser import Browser
+from tests.integration.test_web_page import browser as browser
+from tests.integration.test_web_page import done, submit, visit
+from tests.integration.two_nodes import Pair, sparse_image
+from tests.nginx import PATH_PREFIX, SETTINGS, nginx
+
+WATCH_SOCKETS = """
+    window.received = [];
+    window.WebSocket = class extends WebSocket {
+        constructor(url) {
+            super(url);
+            this.addEventListener('open', () => window.socketUrl = this.url);
+            this.addEventListener('message', (message) => received.push(message.data));
+        }
+    };
+"""
+
+
+@pytest.mark.slow
+def test_the_page_logs_in_uploads_and_gets_events_through_nginx(
+    stopped: Pair, browser: Browser, tmp_path: Path
+) -> None:
+    node = stopped[0]
+    node.settings |= SETTINGS
+    node.start()
+    with nginx(tmp_path / "nginx", f"127.0.0.1:{node.ports['api']}") as proxy:
+        browser.ask("Security.setIgnoreCertificateErrors", ignore=True)
+        browser.ask("Page.addScriptToEvaluateOnNewDocument", source=WATCH_SOCKETS)
+        browser.log_in(proxy.url, (node.data / "secrets/admin.token").read_text().strip())
+        assert browser.run("location.pathname") == f"{PATH_PREFIX}/"
+        [cookie] = browser.ask("Storage.getCookies")["cookies"]
+        assert (cookie["path"], cookie["secure"]) == (f"{PATH_PREFIX}/api/v1", True)
+        assert browser.wait("window.socketUrl").startswith(proxy.url.replace("https", "wss"))
+
+        visit(browser, "Images")
+        browser.click("Upload image")
+        image = sparse_image(tmp_path / "small.img", 4 << 20, (4096, 4096))
+        submit(browser, "Upload", {"File": image, "Kind": "Disk"})
+        done(browser, "Upload image")
+        browser.wait("received.some((event) => event.includes('small'))")
+
+    records = [json.loads(line) for line in node.run("audit", "export").splitlines()]
+    by_page = [one for one in records if one.get("action") in ("session.open", "image.import")]
+    assert {one["source"] for one in by_page} == {"127.0.0.1"}
