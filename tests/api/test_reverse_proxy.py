@@ -11,6 +11,7 @@ import pytest
 import trio
 from trio_websocket import open_websocket_url
 
+from bench.processes import free_port
 from novacron.config.schema import ApiSettings
 from novacron.security import Role
 from tests.api.calling import calling, records
@@ -190,3 +191,15 @@ async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(
 
     for action in ("session.open", "image.import", "vm.console", "vm.stop"):
         assert set(sources(node, action)) == {"127.0.0.1"}, json.dumps(records(node))
+
+
+def test_the_shipped_nginx_answers_for_a_stopped_node_with_a_problem_document(
+    tmp_path: Path,
+) -> None:
+    with nginx(tmp_path / "nginx", f"127.0.0.1:{free_port()}") as proxy:
+        answer = httpx.post(
+            proxy.url + START, verify=proxy.tls_context(), trust_env=False, timeout=60
+        )
+    assert (answer.status_code, answer.headers["content-type"]) == (502, "application/problem+json")
+    assert answer.json()["code"] == "proxy.bad_gateway"
+    assert "instance" not in answer.json()
