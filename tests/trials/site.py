@@ -21,6 +21,8 @@ from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
 from novacron.data_directory import DataDirectory
 from novacron.vm.qemu.command_line import CONSOLE_LOG
+from novacron.vm.storage.directory.qcow2 import is_in_use
+from novacron.vm.storage.volumes import directory_of
 from tests.integration.commands import run_here
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, NodeProcess
@@ -134,7 +136,8 @@ class Site:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-site-")))
         # QEMU runs as another user.
         root.chmod(0o755)
-        (root / "team").mkdir()
+        self._pool = root / "team"
+        self._pool.mkdir()
         self.image = build_image(root)
         self.counters = Counters(root)
         stack.callback(self.counters.close)
@@ -142,7 +145,7 @@ class Site:
         self._router = lab.namespace("router")
         self._router.sysctl({"net.ipv4.ip_forward": 1})
         settings |= {
-            "vm.pools": json.dumps({"team": str(root / "team")}),
+            "vm.pools": json.dumps({"team": str(self._pool)}),
             "vm.shared_pools": '["team"]',
             "vm.reserved_disk_bytes": "0",
             # On a starved machine a node takes its slow API for broken, and restarts it under the test.
@@ -193,6 +196,14 @@ class Site:
         """Where each machine has counted last."""
         latest, hosts = self.counters.latest(), {host.name: host for host in self.hosts}
         return {name: hosts[latest[id][1]] for name, id in self.machines.items()}
+
+    def has_image_lock(self, name: str) -> bool:
+        """Whether QEMU has locked the overlay that the guest has written last."""
+        overlays = (self._pool / directory_of(self.machines[name])).glob("root*.qcow2")
+        try:
+            return is_in_use(max(overlays, key=os.path.getmtime))
+        except FileNotFoundError:  # merged meanwhile
+            return False
 
     def until_counting(self, hosts: Collection[Host], vms: Collection[str] = ()) -> None:
         """Wait until every VM, or each of *vms*, counts on one of *hosts*."""

@@ -183,7 +183,7 @@ class Steps:
         self.site.until(lambda: time.monotonic() >= end, "the end of the fault", every=0.1)
 
     def _check_recovered(self) -> None:
-        """One copy of each VM runs, and every node shows the same cluster."""
+        """One copy of each VM runs, with its image lock, and every node shows the same cluster."""
         site = self.site
         site.until_whole()
         site.until_voting(VOTERS)
@@ -200,6 +200,7 @@ class Steps:
             ]
 
         site.until(lambda: all(map(agrees, site.hosts)), "all nodes to list the same", every=1.0)
+        site.until(lambda: all(map(site.has_image_lock, site.machines)), "the image locks")
 
 
 WEIGHTS = {
