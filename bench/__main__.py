@@ -21,6 +21,7 @@ SUBJECTS = {
     "amst-files": "AMST from file to file, against GridFTP, rsync and cp",
     "amst-wan": "AMST on wide-area paths, its controller against fixed numbers of streams",
     "api": "REST, gRPC, events and the web page of a node, against the bare libraries",
+    "compare": "boot time and API calls a second, against a checkout of another commit",
     "database": "the database component against the bare driver of its engine",
     "cache": "the cache component: hits in memory, Redis against the bare driver, invalidations",
     "state": "the state that nodes share, against a bare client of etcd and against Serf",

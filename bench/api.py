@@ -24,7 +24,7 @@ PARTS = ("rest", "grpc", "events", "page")
 PATHS = {"rest": "/api/v1/version", "grpc": "/novacron.v1.NovaCron/Version"}
 """Its handler does next to nothing: what is measured is the way there and back."""
 AT_ONCE = 16
-_UNLIMITED = ("--set", "api.rate_limit=1000000", "--set", "api.rate_burst=1000000")
+UNLIMITED = ("--set", "api.rate_limit=1000000", "--set", "api.rate_burst=1000000")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -46,13 +46,20 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     return result
 
 
-class _Load:
+class Load:
     """Rounds of h2load against one server. *size*: bytes of the right answer."""
 
-    def __init__(self, arguments: list[str], pid: int, calls: int, size: int) -> None:
-        self._command = ["h2load", f"-n{calls}", *arguments]
+    def __init__(
+        self, options: list[str], path: str, address: str, pid: int, calls: int, size: int
+    ) -> None:
+        self._options, self._path = options, path
+        self._command = ["h2load", f"-n{calls}", *options, f"http://{address}{path}"]
         self._pid, self._calls, self._size = pid, calls, size
         self.rounds: list[dict[str, float]] = []
+
+    def against(self, address: str, pid: int) -> Load:
+        """The same calls to another server."""
+        return Load(self._options, self._path, address, pid, self._calls, self._size)
 
     def run(self) -> None:
         with tempfile.NamedTemporaryFile("r") as log:
@@ -78,37 +85,39 @@ class _Load:
         return {key: round(median(one[key] for one in counted), 1) for key in warm_up}
 
 
-def _measure_calls(face: str, rounds: int, calls: int) -> dict[str, Any]:
+def version_load(face: str, node: Boot, calls: int) -> tuple[Load, str]:
+    """Calls of *node*'s version by REST or gRPC; and its response, as the bare server takes it."""
     from bench.api_bare import framed
 
     if shutil.which("h2load") is None:
         raise BenchError("h2load is missing: apt install nghttp2-client")
-    with tempfile.TemporaryDirectory() as work, Boot(Path(work, "data"), *_UNLIMITED) as node:
-        bearer = f"Bearer {admin_token(node.data_dir)}"
-        with closing(http.client.HTTPConnection(node.address("rest"))) as connection:
-            connection.request("GET", PATHS["rest"], headers={"authorization": bearer})
-            said = connection.getresponse()
-            body = said.read()
-        content = json.loads(body)
-        options = ["--h1", f"-c{AT_ONCE}"]
-        if face == "grpc":
-            body = framed(content)
-            Path(work, "request").write_bytes(bytes(5))
-            options = [f"-m{AT_ONCE}", f"-d{work}/request", "-Hcontent-type: application/grpc"]
+    bearer = f"Bearer {admin_token(node.data_dir)}"
+    with closing(http.client.HTTPConnection(node.address("rest"))) as connection:
+        connection.request("GET", PATHS["rest"], headers={"authorization": bearer})
+        response = connection.getresponse()
+        body = response.read()
+    content = json.loads(body)
+    options = ["--h1", f"-c{AT_ONCE}"]
+    if face == "grpc":
+        body = framed(content)
+        request = node.data_dir.with_name("request")
+        request.write_bytes(bytes(5))
+        options = [f"-m{AT_ONCE}", f"-d{request}", "-Hcontent-type: application/grpc"]
+    options.append(f"-Hauthorization: {bearer}")
+    load = Load(options, PATHS[face], node.address("rest"), node.process.pid, calls, len(body))
+    return load, json.dumps({"headers": response.getheaders(), "content": content})
 
-        def load(address: str, pid: int) -> _Load:
-            arguments = [*options, f"-Hauthorization: {bearer}", f"http://{address}{PATHS[face]}"]
-            return _Load(arguments, pid, calls, len(body))
 
-        answer = json.dumps({"headers": said.getheaders(), "content": content})
+def _measure_calls(face: str, rounds: int, calls: int) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as work, Boot(Path(work, "data"), *UNLIMITED) as node:
+        own, answer = version_load(face, node, calls)
         command = python("-m", "bench.api_bare", face, answer)
         with subprocess.Popen(
             command, cwd=ROOT, env=child_environment(), stdout=subprocess.PIPE, text=True
         ) as server:
             try:
                 assert server.stdout is not None
-                peer = load(server.stdout.readline().strip(), server.pid)
-                own = load(node.address("rest"), node.process.pid)
+                peer = own.against(server.stdout.readline().strip(), server.pid)
                 interleaved([own.run, peer.run], rounds, warm_up=1)
             finally:
                 server.kill()

@@ -33,9 +33,13 @@ class Boot:
     """
 
     def __init__(
-        self, data_dir: Path, *arguments: str, module: Sequence[str] = ("novacron.boot",)
+        self,
+        data_dir: Path,
+        *arguments: str,
+        module: Sequence[str] = ("novacron.boot",),
+        checkout: Path = ROOT,
     ) -> None:
-        """*module* is run with its own first arguments."""
+        """*module* of *checkout* is run with its own first arguments."""
         self.data_dir = data_dir
         ready_file = data_dir.parent / f"ready-{secrets.token_hex(4)}.json"
         address = f"novacron-bench-{secrets.token_hex(8)}"
@@ -54,7 +58,7 @@ class Boot:
         self.log = (data_dir.parent / "node.log").open("wb")
         self.process = subprocess.Popen(
             command,
-            cwd=ROOT,
+            cwd=checkout,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=self.log,

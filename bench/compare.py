@@ -1,0 +1,94 @@
+"""Boot time and API calls a second of this checkout, against another commit's in the same run."""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from bench import plotting
+from bench.api import AT_ONCE, UNLIMITED, Load, version_load
+from bench.harness import ROOT, BenchError, interleaved, say
+from bench.node import Boot
+
+_WARM_UP = 2
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "checkout",
+        type=Path,
+        help="a built checkout of the other commit; it runs with this environment's libraries",
+    )
+    parser.add_argument("--runs", type=int, default=40, help="boots of each (40)")
+    parser.add_argument("--rounds", type=int, default=11, help="of REST and gRPC (11)")
+    parser.add_argument("--calls", type=int, default=3000, help="in each round (3000)")
+
+
+def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if not (args.checkout / "novacron/boot/__main__.py").is_file():
+        raise BenchError(f"{args.checkout} is not a checkout of NovaCron")
+    if min(args.runs, args.rounds) < 1 or args.calls < AT_ONCE:
+        raise BenchError(f"it takes at least 1 run, and 1 round of {AT_ONCE} calls")
+    checkouts = {"this": ROOT, "other": args.checkout.resolve()}
+    with tempfile.TemporaryDirectory(prefix="novacron-bench-") as work, ExitStack() as stack:
+        boot = partial(_boot, Path(work), checkouts)
+        say("boots\n")
+        seconds: dict[str, list[float]] = {side: [] for side in checkouts}
+
+        def time_boot(side: str) -> None:
+            with boot(side) as node:
+                node.stop()
+            seconds[side].append(node.seconds)
+
+        interleaved([partial(time_boot, side) for side in checkouts], args.runs, _WARM_UP)
+        figures = {
+            "boot_p50_ms": {side: 1000 * median(seconds[side][_WARM_UP:]) for side in checkouts}
+        }
+        nodes = {side: stack.enter_context(boot(side)) for side in checkouts}
+        for protocol in ("rest", "grpc"):
+            say(f"{protocol}\n")
+            loads: dict[str, Load] = {
+                side: version_load(protocol, node, args.calls)[0] for side, node in nodes.items()
+            }
+            interleaved([load.run for load in loads.values()], args.rounds, warm_up=1)
+            for key in ("calls_per_second", "cpu_us_per_call"):
+                figures[f"{protocol}_{key}"] = {
+                    side: load.figures()[key] for side, load in loads.items()
+                }
+        for node in nodes.values():
+            node.stop()
+    return {"runs": args.runs, "rounds": args.rounds, "figures": _with_ratios(figures)}
+
+
+def _boot(work: Path, checkouts: dict[str, Path], side: str) -> Boot:
+    (work / side).mkdir(exist_ok=True)
+    return Boot(work / side / "data", *UNLIMITED, checkout=checkouts[side])
+
+
+def _with_ratios(figures: dict[str, dict[str, float]]) -> dict[str, dict[str, float]]:
+    return {
+        name: {side: round(value, 1) for side, value in sides.items()}
+        | {"ratio": round(sides["this"] / sides["other"], 3)}
+        for name, sides in figures.items()
+    }
+
+
+def as_text(result: dict[str, Any]) -> str:
+    lines = [f"{'':24}{'this':>10}{'other':>10}{'ratio':>8}"]
+    lines += [
+        f"{name:24}{one['this']:>10}{one['other']:>10}{one['ratio']:>8}"
+        for name, one in result["figures"].items()
+    ]
+    return "\n".join(lines)
+
+
+def plot(result: dict[str, Any], path: Path) -> None:
+    figure, axes = plotting.subplots(1, 1, width=7, height=3)
+    axes.barh(list(result["figures"]), [one["ratio"] for one in result["figures"].values()])
+    axes.set_xlabel("this checkout / the other")
+    plotting.save(figure, path, result["environment"])
