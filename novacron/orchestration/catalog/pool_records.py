@@ -30,6 +30,17 @@ class _Written(Stored):
     changed_at: float
 
 
+async def read_pool_records(pools: Pools, id: str, pool: str) -> list[VmRecord]:
+    """Those of all nodes, oldest first. Raises VmError: the pool is absent."""
+    found = []
+    for node, body in (await driver_for(pools, pool).read_records(id)).items():
+        try:
+            found.append(VmRecord.model_validate_json(body))
+        except ValidationError:
+            log.warning("ignoring the damaged record of node %s in the pool %s", node, pool)
+    return sorted(found, key=lambda record: record.order)
+
+
 class PoolRecords:
     def __init__(self, node: str, records: HostRecords, pools: Pools) -> None:
         self._node = node
@@ -56,14 +67,7 @@ class PoolRecords:
         return id in self._written and self._written[id].changed_at >= record.changed_at
 
     async def read(self, id: str, pool: str) -> list[VmRecord]:
-        """Those of all nodes, oldest first. Raises VmError: the pool is absent."""
-        found = []
-        for node, body in (await driver_for(self._pools, pool).read_records(id)).items():
-            try:
-                found.append(VmRecord.model_validate_json(body))
-            except ValidationError:
-                log.warning("ignoring the damaged record of node %s in the pool %s", node, pool)
-        return sorted(found, key=lambda record: record.order)
+        return await read_pool_records(self._pools, id, pool)
 
     async def write(self, id: str, pool: str, record: VmRecord) -> None:
         """Raises VmError, DatabaseError."""

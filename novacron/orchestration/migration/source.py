@@ -19,6 +19,7 @@ from novacron.dwcp.pba.flows import MoveFlow
 from novacron.environment.machine import Machine as Host
 from novacron.environment.probes.hardware import memory as ask_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, load_of
@@ -540,11 +541,28 @@ class MigrationSource:
         """With *overrule* its generation exceeds any that the destination has given it. Never without need:
         that also exceeds the generation of a `vm recover` while this node was off."""
         vm = self._inventory.machine(arguments.id)
-        generation = next_generation(vm.current_generation() + 1) if overrule else vm.generation
+        recovered = overrule and await self._was_recovered(vm)
+        generation = vm.generation
+        if overrule and not recovered:
+            generation = next_generation(vm.current_generation() + 1)
         vm = await self._inventory.update(arguments.id, move=None, generation=generation)
         # Its QEMU may be gone by now, as after a restart of this host.
-        stopped = arguments.stopped or vm.id not in self._power.guests
+        stopped = arguments.stopped or recovered or vm.id not in self._power.guests
         await self._resume(vm, stopped=stopped)
+
+    async def _was_recovered(self, vm: Vm) -> bool:
+        """Whether its shared pool shows a fail-over or `vm recover` since, or cannot tell. The VM then has to
+        pass the check of its owner, as at any start."""
+        if not any(pool.name == vm.pool and pool.shared for pool in self._pools.all()):
+            return False
+        try:
+            await self._pools.require_present([vm.pool])
+            found = await read_pool_records(self._pools, vm.id, vm.pool)
+            newer = [one.vm() for one in found if one.generation > vm.current_generation()]
+        except VmError:
+            return True
+        taken_at = vm.taken.at if vm.taken else None
+        return any(one.taken is not None and one.taken.at != taken_at for one in newer)
 
 
 def _handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:

@@ -247,7 +247,8 @@ async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
 
 
 @pytest.mark.slow
-async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster):
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster, cancelled):
     async with cluster("ab") as (a, b):
         db = await create(a.parts, "db", pool="team", start=False)
         move = Move(id="move", node="b", node_name="b", state="leaving")
@@ -258,7 +259,7 @@ async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster
 
         a.has_quorum = False
         await a.boot()
-        await a.parts.migration._take_back(Settle(id=db.id, stopped=False))
+        await a.parts.migration._take_back(Settle(id=db.id, stopped=False), overrule=cancelled)
         assert await a.failover._ownership.successor(db.id) == "b"
 
 
