@@ -733,6 +733,11 @@ monitoring:
   # those of the operating system.
   # Accepts text, or null.
   ca_certificate: null
+  # HTTP proxy for traces, the webhook and Alertmanagers: its URL, or env for the one that curl
+  # takes from https_proxy, http_proxy or all_proxy, which may hold a login. no_proxy applies to
+  # both. Unset: none.
+  # Accepts env, or an http:// or https:// URL without user and password.
+  proxy: null
 
   # OpenTelemetry spans of boots, requests, tasks, transfers and migrations.
   tracing:

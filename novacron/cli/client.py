@@ -18,7 +18,7 @@ from novacron.cli.client_errors import NodeNotRunningError as NodeNotRunningErro
 from novacron.cli.client_errors import NodeRefusedError as NodeRefusedError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.context_file import LOCAL, Context, Contexts, chosen
-from novacron.cli.endpoint import Endpoint
+from novacron.cli.endpoint import Endpoint, parse_address, port_of
 from novacron.cli.endpoint import split_address as split_address
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError
@@ -59,8 +59,8 @@ def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGr
     group.add_argument(
         "--address",
         metavar="HOST:PORT",
-        help="REST interface to ask, instead of the node of the data directory; a https:// or "
-        "http:// before it decides about TLS",
+        help="REST interface to ask, instead of the node of the data directory (default port 7400), "
+        "or a URL such as https://example.org/novacron",
     )
     group.add_argument(
         "--token-file",
@@ -244,7 +244,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
         client = _local_client(args)
     else:
         context = Contexts().find(args.context)
-        given = {name: value for name in context._asdict() if (value := getattr(args, name))}
+        given = {name: value for name in context._asdict() if (value := getattr(args, name, None))}
         client = context_client(context._replace(**given))
     client.node = getattr(args, "at_node", None) or ""
     return client
@@ -252,30 +252,28 @@ def client_for(args: argparse.Namespace) -> NodeClient:
 
 def context_client(context: Context) -> NodeClient:
     """Takes nothing from the node of this host: its token must not reach another cluster."""
-    scheme, _, address = context.address.rstrip("/").rpartition("://")
-    host, _ = split_address(address)
-    tls = scheme.lower() != "http" if scheme else not is_loopback(host)
+    url = parse_address(context.address)
+    tls = url.scheme == "https" if url.scheme else not is_loopback(url.host)
     token = token_in(Path(context.token_file).expanduser(), named=True)
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
-    return NodeClient(address, token, ca_file, tls=tls)
+    client = NodeClient(join_address(url.host, port_of(url)), token, ca_file, tls=tls)
+    client.prefix, client.proxy = url.path, context.proxy
+    return client
 
 
 def _local_client(args: argparse.Namespace) -> NodeClient:
     from novacron.cli.local_node import local_access
 
     access = local_access(args)
-    given: str | None = args.address
-    scheme, separator, rest = given.partition("://") if given else ("", "", "")
-    address = (rest.rstrip("/") if separator else given) or access.address
-    host, port = split_address(address)
-    expected = {"on": True, "off": False, "auto": not is_loopback(host)}[access.tls]
-    tls = scheme == "https" if separator else expected
-    if not given:
-        # No certificate names a wildcard address; all name loopback.
-        address = join_address(dialable(host), port)
+    url = parse_address(args.address or access.address)
+    expected = {"on": True, "off": False, "auto": not is_loopback(url.host)}[access.tls]
+    tls = url.scheme == "https" if url.scheme else expected
+    # No certificate names a wildcard address; all name loopback.
+    address = join_address(url.host if args.address else dialable(url.host), port_of(url))
     token = token_in(Path(args.token_file), named=True) if args.token_file else access.token
     client = NodeClient(address, token, Path(args.ca_file or access.ca_file), tls=tls)
     client.ca_pem = "" if args.ca_file else access.ca_pem
+    client.prefix = url.path
     client.user = rights.caller_name()
     return client
 

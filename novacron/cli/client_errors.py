@@ -47,3 +47,9 @@ class NodeLacksError(ApiError, NotFoundError):
     """The node has no such resource."""
 
     code = "cli.not_found"
+
+
+class ProxyRefusedError(ApiError, DeniedError):
+    """The context's proxy is invalid, or does not let this caller through."""
+
+    code = "cli.proxy"

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 
+from novacron import proxies
 from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.client import context_client
 from novacron.cli.context_file import LOCAL, VARIABLE, Context, ContextError, Contexts, unless_named
@@ -42,10 +43,20 @@ def register(subparsers: Subparsers) -> None:
         add_context,
         "give a cluster a name",
         "Ask the node whether it takes the token, and keep how it is reached. The files stay where they\nare, and are read by each command.",
-        [(_ADD, "TLS, unless the address is loopback or begins with http://")],
+        [
+            (_ADD, "TLS, unless the address is loopback or begins with http://"),
+            (
+                "novacron context add lab https://example.org/vms --token-file lab.token --proxy env",
+                "a gateway, through the proxy in https_proxy",
+            ),
+        ],
     )
     adding.add_argument("name", type=_name, metavar="NAME", help="what to call it")
-    adding.add_argument("address", metavar="HOST:PORT", help="REST interface of one of its nodes")
+    adding.add_argument(
+        "address",
+        metavar="HOST:PORT",
+        help="REST interface of one of its nodes (default port 7400), or a URL",
+    )
     adding.add_argument(
         "--token-file", required=True, type=_file, metavar="FILE", help="file with the API token"
     )
@@ -54,6 +65,13 @@ def register(subparsers: Subparsers) -> None:
         type=_file,
         metavar="FILE",
         help="the cluster's pki/ca.pem (default: the system's authorities)",
+    )
+    adding.add_argument(
+        "--proxy",
+        type=_proxy,
+        metavar="URL|env",
+        help="HTTP proxy to tunnel through, or env for the one that curl takes from https_proxy, "
+        "http_proxy or all_proxy; no_proxy applies to both (default: none)",
     )
     adding.add_argument("--replace", action="store_true", help="also if the name is taken")
     adding.add_argument("--no-check", action="store_true", help="do not ask the node")
@@ -90,11 +108,33 @@ def _file(text: str) -> str:
     return path
 
 
+def _proxy(text: str) -> str:
+    if text.strip().lower() == proxies.FROM_ENVIRONMENT:
+        return proxies.FROM_ENVIRONMENT
+    try:
+        if text:
+            proxies.parse(text)
+    except proxies.ProxyError as exc:
+        raise argparse.ArgumentTypeError(f"{exc}; {exc.remedy}") from None
+    return text.strip()
+
+
+def _shown_proxy(setting: str) -> str:
+    """Without its credentials."""
+    if setting in ("", proxies.FROM_ENVIRONMENT):
+        return setting
+    try:
+        return proxies.parse(setting).shown
+    except proxies.ProxyError:
+        return "invalid"
+
+
 def list_contexts(args: argparse.Namespace) -> int:
     current = unless_named()
     known = {LOCAL: Context("", ""), **Contexts().known}
     rows = [
-        {"name": name, "in_use": name == current, **one._asdict()} for name, one in known.items()
+        {"name": name, "in_use": name == current, **one._asdict(), "proxy": _shown_proxy(one.proxy)}
+        for name, one in known.items()
     ]
     if args.json:
         print(as_json({"contexts": rows}))
@@ -104,7 +144,7 @@ def list_contexts(args: argparse.Namespace) -> int:
 
 
 def add_context(args: argparse.Namespace) -> int:
-    context = Context(args.address, args.token_file, args.ca_file or "")
+    context = Context(args.address.strip(), args.token_file, args.ca_file or "", args.proxy or "")
     client = context_client(context)
     role = "" if args.no_check else f" as {cell(client.get('whoami', 'take the token')['role'])}"
     contexts = Contexts()
@@ -114,7 +154,7 @@ def add_context(args: argparse.Namespace) -> int:
         )
     contexts.known[args.name] = context
     contexts.save()
-    print(f"{args.name} asks {client.address}{role}; `novacron context use {args.name}` chooses it")
+    print(f"{args.name} asks {client.url}{role}; `novacron context use {args.name}` chooses it")
     return 0
 
 

@@ -35,6 +35,8 @@ class Context(Record):
     token_file: str
     ca_file: str = ""
     """Empty: the authorities of the system."""
+    proxy: str = ""
+    """A proxy's URL, which may hold a password; ``env`` for that of the variables; empty for none."""
 
 
 class Contexts:
@@ -56,7 +58,10 @@ class Contexts:
             self.current = str(found.get("current") or LOCAL)
             for name, one in found.get("contexts", {}).items():
                 self.known[name] = Context(
-                    str(one["address"]), str(one["token_file"]), str(one.get("ca_file") or "")
+                    str(one["address"]),
+                    str(one["token_file"]),
+                    str(one.get("ca_file") or ""),
+                    str(one.get("proxy") or ""),
                 )
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as exc:
             raise ContextError(

@@ -9,8 +9,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from novacron import address as addresses
-from novacron import rights
-from novacron.cli.client_errors import NodeAnswerError, NodeRefusedError, NodeUnreachableError
+from novacron import rights, urls
+from novacron.cli.client_errors import (
+    NodeAnswerError,
+    NodeRefusedError,
+    NodeUnreachableError,
+    ProxyRefusedError,
+)
 from novacron.errors import ApiError
 
 if TYPE_CHECKING:
@@ -19,8 +24,40 @@ if TYPE_CHECKING:
 
     import trio
 
-_EXPIRED = 10
-"""X509_V_ERR_CERT_HAS_EXPIRED."""
+    from novacron.proxies import Proxy
+
+DEFAULT_PORT = 7400
+"""Of an address without scheme and port: the default of ``api.port``."""
+
+_CONNECT_SECONDS = 10.0
+"""For the connection of a WebSocket, and for the one that looks at a certificate's dates."""
+_NAME_MISMATCH = (62, 64)
+"""OpenSSL's verification codes for a host name and an IP address that a certificate lacks."""
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
+_OLD_TLS = ("TLSV1_ALERT_PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")
+
+
+def parse_address(text: str) -> urls.Url:
+    """A node's ``HOST[:PORT]`` or URL. Raises NodeRefusedError."""
+    try:
+        url = urls.parse(text)
+        if url.scheme not in ("", *urls.DEFAULT_PORTS):
+            raise ValueError("its scheme is neither https nor http")
+        if url.userinfo or "@" in url.path or url.query:
+            raise ValueError("it has a user or a query; a token belongs in --token-file")
+    except ValueError as exc:
+        raise NodeRefusedError(
+            # With one of these it may hold a secret.
+            "cannot use the address" + ("" if "@" in text or "?" in text else f" {text}"),
+            why=f"it is not HOST:PORT or a URL: {exc}",
+            remedy="write it like node-a:7400, [::1]:7400 or https://example.org/novacron",
+        ) from None
+    # People paste the URL that their programs call.
+    return url._replace(path=url.prefix.removesuffix("/api/v1"))
+
+
+def port_of(url: urls.Url) -> int:
+    return url.port or urls.DEFAULT_PORTS.get(url.scheme, DEFAULT_PORT)
 
 
 class Endpoint:
@@ -32,9 +69,23 @@ class Endpoint:
         self.tls = tls
         self.prefix = ""
         """The path below which a gateway serves the node, without a slash at its end."""
+        self.proxy = ""
+        """The context's setting: a proxy's URL, ``env``, or empty to connect directly."""
         self.ca_file = ca_file
         self.ca_pem = ""
         """The content of *ca_file*, where this process cannot read that itself."""
+
+    @property
+    def scheme(self) -> str:
+        return "https" if self.tls else "http"
+
+    @property
+    def url(self) -> str:
+        return f"{self.scheme}://{self.address}{self.prefix}"
+
+    @property
+    def host_header(self) -> str:
+        return urls.host_header(*split_address(self.address), self.scheme)
 
     def connect(self, deadline: float) -> http.client.HTTPConnection:
         """An open connection, after the TLS handshake.
@@ -42,33 +93,30 @@ class Endpoint:
         Raises:
           ApiError: there is none, so no request was sent.
         """
-        import http.client
-
-        host, port = split_address(self.address)
         context = self.tls_context()
-        connection = (
-            http.client.HTTPConnection(host, port, timeout=deadline)
-            if context is None
-            else http.client.HTTPSConnection(host, port, timeout=deadline, context=context)
-        )
         try:
-            connection.connect()
+            return self._connect(context, deadline)
         except (OSError, UnicodeError) as exc:
-            connection.close()
-            raise self.failure(exc, deadline) from exc
-        return connection
+            raise self._not_connected(exc, context, deadline) from exc
 
     async def connect_stream(self) -> trio.SocketStream | trio.SSLStream[trio.SocketStream]:
-        """As :meth:`connect`, for a WebSocket. The caller sets the deadline."""
+        """As :meth:`connect`, for a WebSocket. The caller limits the handshake's time."""
         import trio
+
+        from novacron import outbound
 
         host, port = split_address(self.address)
         context = self.tls_context()
         try:
-            stream = await trio.open_tcp_stream(host, port)
+            connected = await trio.to_thread.run_sync(
+                outbound.dial, host, port, self._proxy(), _CONNECT_SECONDS, abandon_on_cancel=True
+            )
+            stream = trio.SocketStream(trio.socket.from_stdlib_socket(connected))
             if context is None:
                 return stream
-            encrypted = trio.SSLStream(stream, context, server_hostname=host, https_compatible=True)
+            encrypted = trio.SSLStream(
+                stream, context, server_hostname=urls.server_name(host), https_compatible=True
+            )
             try:
                 await encrypted.do_handshake()
             except BaseException:
@@ -76,27 +124,20 @@ class Endpoint:
                 raise
             return encrypted
         except trio.BrokenResourceError as exc:
-            raise self.failure(exc.__cause__ or exc, 0) from exc
+            cause = exc.__cause__ or exc
         except (OSError, UnicodeError) as exc:
-            raise self.failure(exc, 0) from exc
+            cause = exc
+        raise await trio.to_thread.run_sync(
+            self._not_connected, cause, context, _CONNECT_SECONDS, abandon_on_cancel=True
+        ) from cause
 
     def failure(self, exc: BaseException, deadline: float) -> ApiError:
-        """The error for *exc*, which a connection raised."""
+        """The error for *exc*, which an open connection raised."""
         import http.client
-        import ssl
 
-        if isinstance(exc, ssl.SSLError):
-            return NodeUnreachableError(
-                f"cannot make a TLS connection to {self.address}",
-                why=getattr(exc, "verify_message", "") or exc.reason or str(exc),
-                remedy="look at its certificate on its machine with `novacron certificate show`; see "
-                "the runbook expired-certificate"
-                if getattr(exc, "verify_code", 0) == _EXPIRED
-                else "check --ca-file, and that the address is one the certificate names",
-            )
         if isinstance(exc, http.client.RemoteDisconnected):
             return NodeUnreachableError(
-                f"the node at {self.address} hung up",
+                f"the node at {self._route()} hung up",
                 why="it closed the connection instead of answering"
                 + ("" if self.tls else ", as one does that speaks TLS only"),
                 remedy="look at its log"
@@ -106,24 +147,117 @@ class Endpoint:
             )
         if isinstance(exc, TimeoutError):
             return NodeUnreachableError(
-                f"the node at {self.address} does not answer",
+                f"the node at {self._route()} does not answer",
                 why=f"nothing came within {deadline:g} s",
                 remedy="look at its log; `--address` asks another node",
             )
         if isinstance(exc, http.client.HTTPException):
             return NodeAnswerError(
-                f"cannot understand the answer of {self.address}",
+                f"cannot understand the answer of {self._route()}",
                 why=f"it is not HTTP ({type(exc).__name__})",
                 remedy="check that --address names a NovaCron node's REST interface, and its TLS",
             )
         return NodeUnreachableError(
-            f"cannot reach the node at {self.address}",
-            # A part of the name is empty or too long, and was not even looked up.
-            why="it is no host name"
-            if isinstance(exc, UnicodeError)
-            else getattr(exc, "strerror", "") or str(exc),
-            remedy="check that it runs, or name its REST interface with --address",
+            f"lost the connection to the node at {self._route()}",
+            why=getattr(exc, "strerror", "") or str(exc),
+            remedy="check that it runs, and look at its log",
         )
+
+    def gateway_failure(self, status: int) -> ApiError:
+        """The error for a response with *status* that is no JSON: a node sends none such."""
+        from novacron.outbound import status_text
+
+        remedy = "check that the address names a NovaCron node's REST interface, or its gateway"
+        if 300 <= status < 400:
+            remedy = "commands follow no redirect: check the address's scheme, port and path"
+        elif status == 400 and not self.tls:
+            remedy = f"if it expects TLS, use https://{self.address}{self.prefix}"
+        elif status in (401, 403):
+            remedy = "have the gateway pass the request and its Authorization header to the node"
+        elif status == 404:
+            remedy = "end the address with the path below which the gateway serves the node"
+        elif status == 413:
+            remedy = "raise the gateway's limit for request bodies (nginx: client_max_body_size)"
+        elif status >= 429:
+            remedy = "see the gateway's log"
+        return NodeAnswerError(
+            f"a gateway or another web server at {self.url} answers instead of the node",
+            why=f"status {status_text(status)}, and the body is not JSON",
+            remedy=remedy,
+        )
+
+    def _proxy(self) -> Proxy | None:
+        """Raises ProxyError."""
+        from novacron import proxies
+
+        return proxies.select(self.proxy, self.scheme, split_address(self.address)[0])
+
+    def _route(self) -> str:
+        proxy = self._proxy()
+        return f"{self.address} behind {proxy}" if proxy else self.address
+
+    def _connect(
+        self, context: ssl.SSLContext | None, deadline: float
+    ) -> http.client.HTTPConnection:
+        from novacron import outbound
+
+        return outbound.connect(*split_address(self.address), context, self._proxy(), deadline)
+
+    def _not_connected(
+        self, exc: BaseException, context: ssl.SSLContext | None, deadline: float
+    ) -> ApiError:
+        """The error for *exc*, which came before a request could be sent. May connect once more."""
+        import socket
+        import ssl
+
+        from novacron import outbound, proxies
+
+        if isinstance(exc, proxies.ProxyError):
+            kind = ProxyRefusedError if exc.permanent else NodeUnreachableError
+            return kind(f"cannot reach the node at {self.address}", why=str(exc), remedy=exc.remedy)
+        if isinstance(exc, ssl.SSLError) and context is not None:
+            why, remedy = self._tls_fault(exc, context)
+            return NodeUnreachableError(
+                f"cannot make a TLS connection to {self._route()}", why=why, remedy=remedy
+            )
+        host = split_address(self.address)[0]
+        why = outbound.reason(exc, host, deadline)
+        remedy = "check that it runs, or name its REST interface with --address"
+        if isinstance(exc, socket.gaierror | UnicodeError):
+            remedy = "check the host name, and this host's DNS settings"
+        if not self.proxy and (variable := proxies.unused_variable(self.scheme, host)):
+            why += f"; the proxy in {variable} was not used"
+            remedy += "; to use that proxy, add a context with `novacron context add --proxy env`"
+        elif self.proxy and not self._proxy() and (note := proxies.bypass_note(self.scheme, host)):
+            why += f"; {note}"
+        return NodeUnreachableError(
+            f"cannot reach the node at {self._route()}", why=why, remedy=remedy
+        )
+
+    def _tls_fault(self, exc: ssl.SSLError, context: ssl.SSLContext) -> tuple[str, str]:
+        """Cause and remedy of a failed handshake."""
+        from novacron import outbound
+
+        if outbound.is_about_dates(exc):
+            from novacron.cli.certificate_dates import COMPARE_CLOCKS, diagnose
+
+            found = diagnose(
+                context, lambda: self._connect(context, _CONNECT_SECONDS), f"{self.prefix}/livez"
+            )
+            return found or (outbound.reason(exc, self.address, 0), COMPARE_CLOCKS)
+        if message := getattr(exc, "verify_message", ""):
+            if getattr(exc, "verify_code", 0) in _NAME_MISMATCH:
+                return message, "use an address that the certificate names"
+            return message, (
+                "check --ca-file: it names the cluster's pki/ca.pem, or the CA of the gateway if "
+                "TLS ends at one"
+            )
+        reason = getattr(exc, "reason", None)
+        if reason in _NOT_TLS:
+            return "it does not speak TLS", "check the port, or begin the address with http://"
+        if reason in _OLD_TLS:
+            return "it does not offer TLS 1.3, as every node does", "enable TLS 1.3 on the gateway"
+        return reason or str(exc), "see the log of the node, or of the gateway in front of it"
 
     def tls_context(self) -> ssl.SSLContext | None:
         """Trusts the node's authority alone; None where the node is asked without TLS.

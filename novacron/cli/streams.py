@@ -147,7 +147,7 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
                     connection = await wrap_client_stream(
                         nursery,
                         transport,
-                        client.address,
+                        client.host_header,
                         client.target(path),
                         extra_headers=headers,
                         max_message_size=MOST_RECEIVED,

@@ -19,6 +19,7 @@ from typing import Any, Final, cast
 
 from cryptography import x509
 
+from novacron import outbound, proxies
 from novacron.address import join_address
 from novacron.cluster.errors import (
     AuthorityUnreachableError,
@@ -45,7 +46,8 @@ _ALPN: Final = "http/1.1"
 _LOOK: Final = (
     "compare the token's end with what `novacron pki show` prints there. If its authority's key was "
     "replaced since the token was made, make another; if that is the right node and the two are the "
-    "same, somebody between the two answers in its place"
+    "same, somebody between the two answers in its place, as a gateway that ends TLS does: name the "
+    "node itself"
 )
 
 
@@ -57,6 +59,7 @@ def ask(
     *,
     now: Callable[[], float],
     agree: Callable[[Sequence[x509.Certificate]], None] = lambda presented: None,
+    path_prefix: str = "",
 ) -> tuple[dict[str, Any], x509.Certificate]:
     """Show *token* and *request* (PEM) to the authority at *host*:*port*; its answer, and the
     certificate by which it was known. Blocks.
@@ -88,26 +91,29 @@ def ask(
                     key="api.port",
                 )
             agree([inspection.load_der(der) for der in presented])
-            return _exchange(tls, where, token, request), authority
+            return _exchange(tls, where, path_prefix, token, request), authority
 
 
 def _connect(host: str, port: int, where: str) -> socket.socket:
     try:
         return socket.create_connection((host, port), CONNECT_TIMEOUT)
-    except TimeoutError as exc:
-        raise AuthorityUnreachableError(
-            f"cannot reach {where}",
-            why=f"no connection came about within {CONNECT_TIMEOUT:g} s",
-            remedy="look for a firewall between the two machines, and at the address",
-        ) from exc
     except (OSError, UnicodeError) as exc:
-        # The latter: a part of the name is empty or too long, and was not even looked up.
+        why, key = outbound.reason(exc, host, CONNECT_TIMEOUT), ""
+        if isinstance(exc, TimeoutError):
+            why = f"no connection came about within {CONNECT_TIMEOUT:g} s"
+            remedy = "look for a firewall between the two machines, and at the address"
+        elif isinstance(exc, socket.gaierror | UnicodeError):
+            remedy = "check the host name, and this host's DNS settings"
+        else:
+            key = "api.listen_address"
+            remedy = (
+                "check the address, that the node runs there, and that its api.listen_address "
+                "can be reached from here (the default is loopback)"
+            )
+        if variable := proxies.unused_variable("https", host):
+            why += f"; the proxy in {variable} was not used, because nodes connect directly"
         raise AuthorityUnreachableError(
-            f"cannot reach {where}",
-            why=(exc.strerror or str(exc)) if isinstance(exc, OSError) else "it is no host name",
-            remedy="check the address, that the node runs there, and that its api.listen_address "
-            "can be reached from here (the default is loopback)",
-            key="api.listen_address",
+            f"cannot reach {where}", why=why, remedy=remedy, key=key
         ) from exc
 
 
@@ -256,7 +262,7 @@ def check_presented(
 
 
 def _exchange(
-    tls: ssl.SSLSocket, where: str, token: JoinTokenText, request: bytes
+    tls: ssl.SSLSocket, where: str, path_prefix: str, token: JoinTokenText, request: bytes
 ) -> dict[str, Any]:
     tls.settimeout(ANSWER_TIMEOUT)
     connection = http.client.HTTPConnection(where)
@@ -264,7 +270,7 @@ def _exchange(
     try:
         connection.request(
             "POST",
-            "/api/v1/join",
+            f"{path_prefix}/api/v1/join",
             json.dumps({"csr": request.decode()}),
             {
                 "Authorization": f"Bearer {token.secret}",

@@ -10,11 +10,18 @@ from typing import Any, Final
 from novacron import documents
 from novacron.address import join_address
 from novacron.cluster.authority_client import ask
-from novacron.cluster.errors import JoinAnswerError, LivedNodeError
+from novacron.cluster.errors import (
+    AuthorityUnreachableError,
+    JoinAnswerError,
+    LivedNodeError,
+    NotTheInterfaceError,
+    WrongAuthorityError,
+)
 from novacron.config.schema import Settings
 from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory
 from novacron.environment.identity import decode_identity, encode_identity, new_node_id
+from novacron.errors import NovaCronError
 from novacron.lock import DataDirectoryLock
 from novacron.record import Record
 from novacron.security.errors import CertificateError, RequestRefusedError
@@ -56,12 +63,41 @@ class Outcome(Record):
     """Sentences for the operator, about an earlier node with this host's name or address."""
 
 
+def join_first(
+    directory: DataDirectory,
+    settings: Settings,
+    addresses: Sequence[tuple[str, int]],
+    token: JoinTokenText,
+    *,
+    path_prefix: str = "",
+    names: Sequence[str] = (),
+    force: bool = False,
+) -> Outcome:
+    """:func:`join` at the first of *addresses* where the authority answers; else the first failure."""
+    failures: list[NovaCronError] = []
+    for address in addresses:
+        try:
+            return join(
+                directory,
+                settings,
+                address,
+                token,
+                path_prefix=path_prefix,
+                names=names,
+                force=force,
+            )
+        except (AuthorityUnreachableError, NotTheInterfaceError, WrongAuthorityError) as exc:
+            failures.append(exc)
+    raise failures[0]
+
+
 def join(
     directory: DataDirectory,
     settings: Settings,
     address: tuple[str, int],
     token: JoinTokenText,
     *,
+    path_prefix: str = "",
     names: Sequence[str] = (),
     force: bool = False,
     now: Callable[[], float] = time.time,
@@ -116,7 +152,9 @@ def join(
         def agree(presented: Sequence[Any]) -> None:
             _check_left(directory, token.authority, presented, force, now())
 
-        answer, authority = ask(*address, token, request, now=now, agree=agree)
+        answer, authority = ask(
+            *address, token, request, now=now, agree=agree, path_prefix=path_prefix
+        )
         granted = _granted(asked, answer, authority, address, more, now())
         join_journal.write_granted(directory, granted)
         join_journal.finish(directory)

@@ -360,6 +360,12 @@ class MonitoringSettings(Section):
         None,
         description="PEM file of authorities that are trusted for the receivers of traces and alerts, besides those of the operating system.",
     )
+    proxy: str | None = Field(
+        None,
+        pattern=r"^(env|https?://[^\s/?#@]+/?)$",
+        json_schema_extra={"accepted": f"env, or {_A_URL}"},
+        description="HTTP proxy for traces, the webhook and Alertmanagers: its URL, or env for the one that curl takes from https_proxy, http_proxy or all_proxy, which may hold a login. no_proxy applies to both. Unset: none.",
+    )
     tracing: TracingSettings = TracingSettings.model_construct()
     alerts: AlertSettings = AlertSettings.model_construct()
 

@@ -9,11 +9,12 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from string import punctuation
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import trio
 
-from novacron import __version__, text
+from novacron import __version__, outbound, proxies, text, urls
+from novacron.address import host_of
 from novacron.config.schema import URL
 from novacron.errors import MonitoringError, UnavailableError
 from novacron.security.keys.references import read_secret, register
@@ -21,6 +22,9 @@ from novacron.security.keys.references import read_secret, register
 TIMEOUT = 10.0
 """Seconds for one delivery; OpenTelemetry's and Prometheus's default."""
 MAX_ANSWER_BYTES = 65536
+_SEE_IT_RUNS = "see that it runs and can be reached"
+_CONNECT_SHARE = 0.8
+"""Of :data:`TIMEOUT`: a connection gives up first, so that its error can say who was silent."""
 
 
 class DeliveryError(MonitoringError, UnavailableError):
@@ -61,17 +65,25 @@ def tls_context(ca_certificate: str | None) -> ssl.SSLContext:
 
 async def deliver(send: Callable[[], None], server: str, key: str) -> None:
     """Run *send*, which blocks, within :data:`TIMEOUT`. Raises DeliveryError."""
-    why, remedy = f"no answer within {TIMEOUT:g} s", "see that it runs and can be reached"
+    why, remedy = f"no answer within {TIMEOUT:g} s", _SEE_IT_RUNS
     with trio.move_on_after(TIMEOUT):
         try:
             await trio.to_thread.run_sync(send, abandon_on_cancel=True)
             return
-        except ssl.SSLCertVerificationError as exc:
-            why = f"its certificate is not accepted ({exc.verify_message})"
-            remedy = "check its name, or set monitoring.ca_certificate"
         except (OSError, ValueError, http.client.HTTPException) as exc:
-            why = (getattr(exc, "strerror", "") or str(exc))[:200]
+            why, remedy = _fault(exc, host_of(server))
     raise DeliveryError(f"cannot send to {server}", why=why, remedy=remedy, key=key)
+
+
+def _fault(exc: BaseException, host: str, timeout_seconds: float = TIMEOUT) -> tuple[str, str]:
+    """Cause and remedy."""
+    why = outbound.reason(exc, host, timeout_seconds)
+    if outbound.is_about_dates(exc):
+        return why, "check this host's clock (timedatectl); if it is right, renew that certificate"
+    if isinstance(exc, ssl.SSLCertVerificationError):
+        why = f"its certificate is not accepted ({exc.verify_message})"
+        return why, "check its name, or set monitoring.ca_certificate"
+    return why, _SEE_IT_RUNS
 
 
 class Endpoint:
@@ -82,6 +94,7 @@ class Endpoint:
       key: of the configuration; *authorization* is the reference in KEY_authorization.
       path: appended unless the URL ends with it.
       retries: whether a delivery that got this HTTP status may be repeated.
+      proxy: ``monitoring.proxy``.
     """
 
     def __init__(
@@ -92,7 +105,10 @@ class Endpoint:
         ca_certificate: str | None,
         path: str = "",
         retries: Callable[[int], bool] = lambda status: status not in (400, 413, 422),
+        *,
+        proxy: str | None = None,
     ) -> None:
+        self._proxy = proxy
         self._retries = retries
         self._url = url
         self._key = key
@@ -111,7 +127,7 @@ class Endpoint:
         written = self._url if self._url.startswith("http") else secret(self._url, key)
         if not re.fullmatch(URL, written):
             raise DeliveryError(what, why="it holds no http:// or https:// URL", key=key)
-        url = urlsplit(written)
+        url = urls.parse(written)
         path = url.path or "/"
         if self._path:
             path = path.rstrip("/").removesuffix(self._path) + self._path
@@ -120,20 +136,54 @@ class Endpoint:
         if self._authorization:
             login = secret(self._authorization, login_key)
             headers["Authorization"] = login if " " in login else f"Bearer {login}"
-        with closing(self._connection(url.scheme, url.netloc)) as connection:
-            target = quote(f"{path}?{url.query}".removesuffix("?"), safe=punctuation)
-            connection.request("POST", target, body, headers)
+        target = quote(f"{path}?{url.query}".removesuffix("?"), safe=punctuation)
+        connection, target, routing, proxy = self._connect(url, target)
+        with closing(connection):
+            connection.sock.settimeout(TIMEOUT)
+            connection.request("POST", target, body, headers | routing)
             with connection.getresponse() as answer:
                 answer.read(MAX_ANSWER_BYTES)
-        why = f"it answers {answer.status} {http.client.responses.get(answer.status, '')}"
+        party = "it"
+        if proxy is not None and url.scheme == "http":
+            if answer.status == 407:
+                raise self._proxy_failure(outbound.proxy_refusal(proxy, 407, self.name))
+            # Without a tunnel their answers look alike.
+            party = f"{proxy} or the server"
+        why = f"{party} answers {outbound.status_text(answer.status)}"
         error = DeliveryError if self._retries(answer.status) else RejectedError
         if answer.status in (401, 403):
             raise error(what, why=why, remedy="check the credentials", key=login_key)
         if answer.status >= 300:
             raise error(what, why=why, remedy="check the URL, and that server's log", key=key)
 
-    def _connection(self, scheme: str, host: str) -> http.client.HTTPConnection:
-        if scheme == "http":
-            return http.client.HTTPConnection(host, timeout=TIMEOUT)
-        self._tls = self._tls or tls_context(self._ca_certificate)
-        return http.client.HTTPSConnection(host, timeout=TIMEOUT, context=self._tls)
+    def _connect(
+        self, url: urls.Url, target: str
+    ) -> tuple[http.client.HTTPConnection, str, dict[str, str], proxies.Proxy | None]:
+        """What :func:`novacron.outbound.connect_for` returns, and the proxy. Raises DeliveryError."""
+        tls = None
+        if url.scheme == "https":
+            tls = self._tls = self._tls or tls_context(self._ca_certificate)
+        port, seconds = url.port or urls.DEFAULT_PORTS[url.scheme], TIMEOUT * _CONNECT_SHARE
+        proxy = None
+        try:
+            proxy = proxies.select(self._proxy, url.scheme, url.host)
+            return *outbound.connect_for(url.host, port, target, tls, proxy, seconds), proxy
+        except proxies.ProxyError as exc:
+            raise self._proxy_failure(exc) from exc
+        except (OSError, UnicodeError) as exc:
+            why, remedy = _fault(exc, url.host, seconds)
+            if proxy is not None:
+                why += f" (through {proxy})"
+            elif self._proxy and (note := proxies.bypass_note(url.scheme, url.host)):
+                why += f"; {note}"
+            elif not self._proxy and (variable := proxies.unused_variable(url.scheme, url.host)):
+                why += f"; the proxy in {variable} was not used"
+                remedy += "; to use that proxy, set monitoring.proxy to env"
+            raise DeliveryError(
+                f"cannot send to {self.name}", why=why, remedy=remedy, key=self._key
+            ) from exc
+
+    def _proxy_failure(self, exc: proxies.ProxyError) -> DeliveryError:
+        return DeliveryError(
+            f"cannot send to {self.name}", why=str(exc), remedy=exc.remedy, key="monitoring.proxy"
+        )

@@ -50,6 +50,7 @@ class Exporter:
             settings.ca_certificate,
             "/v1/traces",
             retries=lambda status: status in RETRYABLE,
+            proxy=settings.proxy,
         )
         self._resource = {
             "service.name": "novacron",

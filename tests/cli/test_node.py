@@ -299,7 +299,9 @@ def test_plain_http_behind_https_is_explained(
     )
 
 
-@pytest.mark.parametrize("address", ["nowhere", ":1", "a:b", "a:99999", "http://a"])
+@pytest.mark.parametrize(
+    "address", ["::1", ":1", "a:b", "a:99999", "http://", "ftp://a", "a b:1", "[::1", "a/?b"]
+)
 def test_an_address_that_is_none_is_refused(run: Run, node: DataDirectory, address: str) -> None:
     assert "it is not HOST:PORT" in fails(run, *at(node), "--address", address)
 

@@ -9,8 +9,8 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from novacron import installation, rights
-from novacron.address import partition_address
+from novacron import installation, rights, urls
+from novacron.cli.endpoint import DEFAULT_PORT, parse_address
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
@@ -24,8 +24,6 @@ T = TypeVar("T")
 
 MOST_TOKEN_BYTES = 16384
 """Of a file or a paste that is searched for a token."""
-DEFAULT_PORT = 7400
-"""The port of the REST interface, unless ``api.port`` there says otherwise."""
 
 
 def register(subparsers: Subparsers) -> None:
@@ -60,7 +58,7 @@ def register(subparsers: Subparsers) -> None:
     parser.add_argument(
         "address",
         metavar="HOST[:PORT]",
-        help=f"REST interface of the authority's node (default port {DEFAULT_PORT})",
+        help=f"REST interface of the authority's node (default port {DEFAULT_PORT}), or its https URL",
     )
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument(
@@ -92,7 +90,7 @@ def register(subparsers: Subparsers) -> None:
 def run(args: argparse.Namespace) -> int:
     from novacron import documents
     from novacron.cluster.addressed_token import parse_join_token as parse
-    from novacron.cluster.join import join
+    from novacron.cluster.join import join_first
     from novacron.config import data_directory_for
     from novacron.config.options import load_beside_node
     from novacron.security.keys.references import register as hide
@@ -101,11 +99,17 @@ def run(args: argparse.Namespace) -> int:
     hide(token.secret)
     settings = load_beside_node(args).settings
     data = data_directory_for(settings)
-    outcome = join(
+    url = _url(args.address)
+    # https://HOST has always meant the node's own port here, so that goes before the scheme's.
+    ports = [url.port or DEFAULT_PORT]
+    if url.scheme and not url.port:
+        ports.append(urls.DEFAULT_PORTS["https"])
+    outcome = join_first(
         data,
         settings,
-        _address(args.address),
+        [(url.host, port) for port in ports],
         token,
+        path_prefix=url.path,
         names=[name.strip() for name in args.names.split(",") if name.strip()],
         force=args.force,
     )
@@ -151,18 +155,17 @@ def same_configuration(args: argparse.Namespace) -> str:
     return "".join(f" {name} {shlex.quote(value)}" for name, value in options)
 
 
-def _address(text: str) -> tuple[str, int]:
-    from novacron.cli.client import split_address
-
-    scheme, _, address = text.rstrip("/").rpartition("://")
-    if scheme not in ("", "https"):
+def _url(text: str) -> urls.Url:
+    # An IPv6 address without a port needs no brackets.
+    is_bare = text.count(":") > 1 and not any(mark in text for mark in "[/@")
+    url = parse_address(f"[{text.strip()}]" if is_bare else text)
+    if url.scheme == "http":
         raise ArgumentError(
             f"cannot join by way of {text}",
             why="a node joins over TLS alone",
             remedy="write HOST:PORT",
         )
-    host, port = partition_address(address)
-    return (host, DEFAULT_PORT) if port is None else split_address(address)
+    return url
 
 
 def read_token(path: str, parse: Callable[[str], T]) -> T:

@@ -282,20 +282,10 @@ def _ask_voters(
     node: LocalNode, loaded: LoadedConfiguration, token: AddressedToken, *, force: bool
 ) -> Outcome:
     from novacron.address import split_address
-    from novacron.cluster import errors
-    from novacron.cluster.join import join as ask
+    from novacron.cluster.join import join_first
 
-    failures: list[NovaCronError] = []
-    for address in map(split_address, token.api_addresses):
-        try:
-            return ask(node.directory, loaded.settings, address, token.token, force=force)
-        except (
-            errors.AuthorityUnreachableError,
-            errors.NotTheInterfaceError,
-            errors.WrongAuthorityError,
-        ) as exc:
-            failures.append(exc)
-    raise failures[0]
+    addresses = [split_address(address) for address in token.api_addresses]
+    return join_first(node.directory, loaded.settings, addresses, token.token, force=force)
 
 
 def _meets_a_peer(args: argparse.Namespace) -> bool:

@@ -248,7 +248,9 @@ def _endpoint(
     settings: MonitoringSettings, url: str, key: str, path: str = ""
 ) -> delivery.Endpoint:
     login = getattr(settings.alerts, f"{key}_authorization")
-    return delivery.Endpoint(url, f"monitoring.alerts.{key}", login, settings.ca_certificate, path)
+    return delivery.Endpoint(
+        url, f"monitoring.alerts.{key}", login, settings.ca_certificate, path, proxy=settings.proxy
+    )
 
 
 def _headline(alert: Alert) -> str:

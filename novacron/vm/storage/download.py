@@ -6,7 +6,6 @@ connection cut, which ends the thread.
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import http.client
 import ipaddress
@@ -14,11 +13,11 @@ import re
 import socket
 import ssl
 import urllib.parse
-import urllib.request
 from typing import Self
 
 import trio
 
+from novacron import outbound, proxies, urls
 from novacron.address import join_address
 from novacron.record import Record
 from novacron.units import MIB
@@ -58,28 +57,18 @@ def parse(url: str) -> Address:
     """Raises VmInvalidError: it is no http or https URL."""
     url = url.strip().strip("<>\"'")
     try:
-        parts = urllib.parse.urlsplit(url)
-        host, port = parts.hostname or "", parts.port
-        host.encode("idna")
+        parts = urls.parse(url)
+        parts.host.encode("idna")
+        target = urls.escape((parts.path or "/") + (parts.query and f"?{parts.query}"))
+        login = parts.userinfo and urls.basic_authorization(parts.userinfo)
     except ValueError:
         raise _no_url() from None
-    if parts.scheme not in ("http", "https") or not host or re.search(r"[\x00-\x20\x7f]", url):
+    if parts.scheme not in urls.DEFAULT_PORTS:
         raise _no_url()
-    target = urllib.parse.quote(parts.path or "/", safe="/%:@!$&'()*+,;=~")
-    if parts.query:
-        target += "?" + urllib.parse.quote(parts.query, safe="/?%:@!$&'()*+,;=~[]")
-    login = ""
-    if parts.username is not None:
-        words = (
-            f"{urllib.parse.unquote(parts.username)}:{urllib.parse.unquote(parts.password or '')}"
-        )
-        login = "Basic " + base64.b64encode(words.encode()).decode()
-    place = join_address(host, port or None)
     # A signed URL has its credentials in the query.
-    shown = f"{parts.scheme}://{place}{parts.path}"
-    return Address(
-        parts.scheme, host, port or (443 if parts.scheme == "https" else 80), target, login, shown
-    )
+    shown = f"{parts.scheme}://{join_address(parts.host, parts.port)}{parts.path}"
+    port = parts.port or urls.DEFAULT_PORTS[parts.scheme]
+    return Address(parts.scheme, parts.host, port, target, login, shown)
 
 
 def _no_url() -> VmInvalidError:
@@ -98,9 +87,11 @@ def follow(here: Address, location: str, *, verified: bool) -> Address:
       VmInvalidError: not to http or https, or out of https where no SHA-256 protects the content.
     """
     base = f"{here.scheme}://{_place(here)}{here.target}"
+    # Servers send spaces and UTF-8 unescaped, which http.client has read as ISO-8859-1.
+    location = re.sub(r"[ \x80-\xff]", lambda found: f"%{ord(found[0]):02X}", location.strip())
     try:
         there = parse(urllib.parse.urljoin(base, location))
-    except VmInvalidError:
+    except (VmInvalidError, ValueError):
         raise VmInvalidError(
             f"cannot download {here.shown}",
             why="the server redirects to what is neither http nor https",
@@ -118,12 +109,16 @@ def follow(here: Address, location: str, *, verified: bool) -> Address:
 
 
 def _place(address: Address) -> str:
-    usual = 443 if address.scheme == "https" else 80
+    usual = urls.DEFAULT_PORTS[address.scheme]
     return join_address(address.host, None if address.port == usual else address.port)
 
 
 class _Broken(Exception):
     """The connection; trying again may help."""
+
+    def __init__(self, why: str, remedy: str = "") -> None:
+        super().__init__(why)
+        self.remedy = remedy or "try again later, or download the file elsewhere and import it"
 
 
 class _Transfer:
@@ -135,6 +130,9 @@ class _Transfer:
         self._connection: http.client.HTTPConnection | None = None
         self._answer: http.client.HTTPResponse | None = None
         self._socket: socket.socket | None = None
+        self._here = address
+        """Where the last request went, after redirects."""
+        self._proxy: proxies.Proxy | None = None
         self._is_cut = False
         self._validator = ""
         self.size = 0
@@ -171,28 +169,60 @@ class _Transfer:
             headers["Range"] = f"bytes={offset}-"
             if self._validator:
                 headers["If-Range"] = self._validator
+        self._here = here
         try:
-            self._connection, target = _connection(here, headers)
-            self._connection.connect()
+            # Anew after each redirect, which may lead into or out of no_proxy.
+            self._proxy = proxies.select(proxies.FROM_ENVIRONMENT, here.scheme, here.host)
+            if self._proxy is not None:
+                # Only the proxy knows a name's address, but a literal one can be refused here.
+                with contextlib.suppress(ValueError):
+                    _refuse_link_local(here.host, here)
+            tls = ssl.create_default_context() if here.scheme == "https" else None
+            self._connection, target, routing = outbound.connect_for(
+                here.host, here.port, here.target, tls, self._proxy, SILENCE
+            )
             self._socket = self._connection.sock
-            _refuse_link_local(self._socket, here)
+            _refuse_link_local(self._socket.getpeername()[0], here)
             if self._is_cut:
                 raise _Broken("it was cut")
-            self._connection.request("GET", target, headers=headers)
+            self._connection.request("GET", target, headers=headers | routing)
             self._answer = self._connection.getresponse()
             return self._answer
+        except proxies.ProxyError as exc:
+            if exc.permanent:
+                raise self._refused(str(exc), exc.remedy) from exc
+            raise _Broken(str(exc), exc.remedy) from exc
         except ssl.SSLCertVerificationError as exc:
             raise self._refused(
-                f"its certificate is not trusted: {exc.verify_message}",
-                "install its authority's certificate on this host, or use another server",
+                self._reason(exc),
+                "check the node's clock (timedatectl); if it is right, use another server"
+                if outbound.is_about_dates(exc)
+                else "install its authority's certificate on this host, or use another server",
             ) from exc
         except (OSError, http.client.HTTPException) as exc:
-            raise _Broken(_reason(exc)) from exc
+            why = self._reason(exc)
+            if self._proxy is None and (note := proxies.bypass_note(here.scheme, here.host)):
+                why += f"; {note}"
+            raise _Broken(why) from exc
+
+    def _reason(self, exc: BaseException) -> str:
+        why = outbound.reason(exc, self._here.host, SILENCE)
+        if self._here[:3] != self._start[:3]:
+            why = f"after a redirect to {_place(self._here)}: {why}"
+        return f"{why} (through {self._proxy})" if self._proxy else why
 
     def _judge(self, answer: http.client.HTTPResponse, offset: int) -> None:
-        status = answer.status
+        status, here = answer.status, self._here
+        party = "the server" if here[:3] == self._start[:3] else f"the server {_place(here)}"
+        if self._proxy is not None and here.scheme == "http":
+            if status == 407:
+                refusal = outbound.proxy_refusal(self._proxy, status, _place(here))
+                raise self._refused(str(refusal), refusal.remedy)
+            # Without a tunnel their answers look alike.
+            party = f"{self._proxy} or {party}"
+        answered = f"{party} answers {outbound.status_text(status)}"
         if status in LATER:
-            raise _Broken(f"the server answers {status} {answer.reason}")
+            raise _Broken(answered)
         if status == 206 and offset:
             found = re.fullmatch(r"bytes (\d+)-\d+/(\d+|\*)", answer.getheader("Content-Range", ""))
             if found is None or int(found[1]) != offset:
@@ -212,11 +242,11 @@ class _Transfer:
             raise _Broken(f"the server has no more than {offset} bytes")
         elif status in (401, 403, 407):
             raise self._refused(
-                f"the server answers {status} {answer.reason}",
+                answered,
                 "give a login in it, https://USER:PASSWORD@HOST/…, or another URL",
             )
         else:
-            raise self._refused(f"the server answers {status} {answer.reason}", "correct the URL")
+            raise self._refused(answered, "correct the URL")
 
     def some(self, writer: Writer) -> bool:
         """Write the next piece. False: that was all."""
@@ -226,7 +256,7 @@ class _Transfer:
             try:
                 data = self._answer.read(MIB)
             except (OSError, http.client.HTTPException, ValueError, AttributeError) as exc:
-                raise _Broken(_reason(exc)) from exc
+                raise _Broken(self._reason(exc)) from exc
             if not data:
                 if self._is_cut or writer.size < self.size:
                     raise _Broken(f"it broke off after {writer.size} of {self.size} bytes")
@@ -255,35 +285,8 @@ class _Transfer:
         return VmInvalidError(f"cannot download {self._start.shown}", why=why, remedy=remedy)
 
 
-def _connection(here: Address, headers: dict[str, str]) -> tuple[http.client.HTTPConnection, str]:
-    """A connection that is not open, through the proxy of the environment if there is one."""
-    proxy = None
-    if not urllib.request.proxy_bypass(f"{here.host}:{here.port}"):
-        proxy = urllib.request.getproxies().get(here.scheme)
-    if not proxy:
-        return _plain(here), here.target
-    through = parse(proxy if "://" in proxy else f"http://{proxy}")
-    connection = _plain(through)
-    login = {"Proxy-Authorization": through.login} if through.login else {}
-    if here.scheme == "https":
-        connection = http.client.HTTPSConnection(
-            through.host, through.port, timeout=SILENCE, context=ssl.create_default_context()
-        )
-        connection.set_tunnel(here.host, here.port, login)
-        return connection, here.target
-    headers |= login | {"Host": _place(here)}
-    return connection, f"http://{_place(here)}{here.target}"
-
-
-def _plain(there: Address) -> http.client.HTTPConnection:
-    if there.scheme == "http":
-        return http.client.HTTPConnection(there.host, there.port, timeout=SILENCE)
-    context = ssl.create_default_context()
-    return http.client.HTTPSConnection(there.host, there.port, timeout=SILENCE, context=context)
-
-
-def _refuse_link_local(peer: socket.socket, here: Address) -> None:
-    if is_link_local(peer.getpeername()[0]):
+def _refuse_link_local(address: str, here: Address) -> None:
+    if is_link_local(address):
         raise VmInvalidError(
             f"cannot download {here.shown}",
             why="its address is link-local, where clouds keep the secrets of their hosts",
@@ -296,14 +299,6 @@ def is_link_local(address: str) -> bool:
     if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped:
         found = found.ipv4_mapped
     return found.is_link_local
-
-
-def _reason(exc: BaseException) -> str:
-    if isinstance(exc, TimeoutError):
-        return f"nothing came for {SILENCE:g} s"
-    if isinstance(exc, socket.gaierror):
-        return "no name server knows its host"
-    return getattr(exc, "strerror", None) or str(exc) or type(exc).__name__
 
 
 async def download(
@@ -363,15 +358,13 @@ async def _fetch(
             fruitless = 0 if writer.size > furthest else fruitless + 1
             furthest = max(furthest, writer.size)
             if fruitless >= TRIES or (not furthest and transfer.size == 0 and fruitless >= 2):
-                why = str(exc)
+                broken = exc
                 break
         await trio.sleep(FIRST_DELAY * 2**fruitless)
     else:
-        why = f"the connection broke {MOST_BREAKS} times"
+        broken = _Broken(f"the connection broke {MOST_BREAKS} times")
     raise VmUnavailableError(
-        f"cannot download {address.shown}",
-        why=why,
-        remedy="try again later, or download the file elsewhere and import it",
+        f"cannot download {address.shown}", why=str(broken), remedy=broken.remedy
     )
 
 

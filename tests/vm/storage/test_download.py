@@ -19,6 +19,7 @@ from novacron.vm.errors import VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage import download as module
 from novacron.vm.storage.download import Address, download, follow, is_link_local, parse
 from novacron.vm.storage.images import accept
+from tests.forward_proxy import clear_variables, forward_proxy
 from tests.vm.disk_files import raw_disk, ready_pools
 
 BODY = hashlib.shake_256(b"x").digest(3_000_000)
@@ -72,15 +73,7 @@ class Server(ThreadingHTTPServer):
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     monkeypatch.setattr(module, "FIRST_DELAY", 0.001)
-    for name in (
-        "http_proxy",
-        "https_proxy",
-        "all_proxy",
-        "HTTP_PROXY",
-        "HTTPS_PROXY",
-        "ALL_PROXY",
-    ):
-        monkeypatch.delenv(name, raising=False)
+    clear_variables(monkeypatch)
     with Server() as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
@@ -276,6 +269,50 @@ async def test_a_proxy_of_the_environment_is_used(
     assert path == "http://images.invalid/a.img"
     assert headers["Host"] == "images.invalid"
     assert headers["Proxy-Authorization"] == "Basic bWU6cHc="
+
+
+async def test_the_proxy_is_chosen_anew_after_a_redirect(
+    server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pools = await ready_pools(data_directory)
+    named = server.url.replace("127.0.0.1", "images.test")
+    # http.server sends a header's characters as ISO-8859-1: these are the bytes of a UTF-8 ü.
+    next_of = {"/a": f"{server.url}/b \xc3\xbc", "/b%20%C3%BC": f"{named}/c"}
+    server.answer = lambda handler: (
+        handler.send(302, Location=next_of[handler.path])
+        if handler.path in next_of
+        else handler.send(200, BODY)
+    )
+    with forward_proxy() as proxy:
+        monkeypatch.setenv("http_proxy", proxy.url.replace("//", "//me:pw@"))
+        monkeypatch.setenv("no_proxy", "localhost,127.0.0.0/24")
+        received = await download(pools, pools.get("local"), f"{named}/a")
+    assert received.path.read_bytes() == BODY
+    assert proxy.asked == [f"GET {named}/a", f"GET {named}/c"]
+    assert "Proxy-Authorization" not in server.asked[1][1]
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_a_proxy_that_wants_a_login_is_not_taken_for_the_server(
+    server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch, scheme: str
+) -> None:
+    pools = await ready_pools(data_directory)
+    with forward_proxy() as proxy:
+        proxy.refusal = 407
+        monkeypatch.setenv("ALL_PROXY", proxy.url)
+        with pytest.raises(VmInvalidError, match=r"\(from ALL_PROXY\) requires a login"):
+            await download(pools, pools.get("local"), f"{scheme}://images.test/a")
+
+
+async def test_an_address_that_is_refused_is_not_reached_through_a_proxy_either(
+    server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pools = await ready_pools(data_directory)
+    monkeypatch.setattr(module, "is_link_local", lambda address: address == "127.0.0.2")
+    monkeypatch.setenv("http_proxy", server.url)
+    with pytest.raises(VmInvalidError, match="link-local"):
+        await download(pools, pools.get("local"), "http://127.0.0.2/a")
+    assert server.asked == []
 
 
 @pytest.mark.parametrize(

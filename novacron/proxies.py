@@ -1,0 +1,145 @@
+"""Which HTTP proxy a connection takes, by curl's rules for ``http_proxy``, ``https_proxy``,
+``all_proxy`` and ``no_proxy``. :mod:`novacron.outbound` connects through it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+
+from novacron import urls
+from novacron.address import is_loopback, join_address
+from novacron.record import Record
+from novacron.text import unquote
+
+FROM_ENVIRONMENT = "env"
+"""The proxy setting that leaves the choice to the variables."""
+
+_DEFAULT_PORTS = {"http": 1080, "https": 443}
+_VARIABLES = {
+    # Not HTTP_PROXY: under CGI, a request's Proxy header sets it.
+    "http": ("http_proxy", "all_proxy", "ALL_PROXY"),
+    "https": ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"),
+}
+
+
+class ProxyError(OSError):
+    """The proxy failed, not the server behind it. The text names it, and never its password."""
+
+    def __init__(self, why: str, remedy: str, *, permanent: bool = False) -> None:
+        super().__init__(why)
+        self.remedy = remedy
+        self.permanent = permanent
+        """Whether trying again is of no use."""
+
+
+class Proxy(Record):
+    """A forward proxy. Printing it shows no credentials."""
+
+    url: urls.Url
+    port: int
+    variable: str
+    """The variable that named it; empty if a setting did."""
+
+    @property
+    def shown(self) -> str:
+        return f"{self.url.scheme}://{join_address(self.url.host, self.port)}"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """For the proxy alone."""
+        login = self.url.userinfo
+        return {"Proxy-Authorization": urls.basic_authorization(login)} if login else {}
+
+    def __str__(self) -> str:
+        return f"the proxy {self.shown}" + (f" (from {self.variable})" if self.variable else "")
+
+
+def parse(text: str, variable: str = "") -> Proxy:
+    """The proxy ``[http://][USER:PASSWORD@]HOST[:PORT]``. Raises ProxyError."""
+    try:
+        url = urls.parse(text)
+        if "@" in text and not url.userinfo:
+            # Otherwise the beginning of the password would be shown as the port.
+            raise ValueError("its password needs %2F for /, %3F for ? and %23 for #")
+        url = url._replace(scheme=url.scheme or "http")
+        if url.scheme not in _DEFAULT_PORTS:
+            raise ValueError(f"{url.scheme} proxies are not supported")
+    except ValueError as exc:
+        raise ProxyError(
+            f"the proxy URL{variable and f' in {variable}'} is invalid: {exc}",
+            "write it like http://proxy.example:3128 or http://USER:PASSWORD@proxy.example:3128",
+            permanent=True,
+        ) from None
+    return Proxy(url, url.port or _DEFAULT_PORTS[url.scheme], variable)
+
+
+def select(
+    setting: str | None, scheme: str, host: str, environ: Mapping[str, str] = os.environ
+) -> Proxy | None:
+    """The proxy for a URL with *scheme* and *host*; None to connect directly.
+
+    Args:
+      setting: A proxy's URL, :data:`FROM_ENVIRONMENT`, or nothing for no proxy. ``no_proxy`` also
+        overrules a URL, as it does ``curl --proxy``.
+
+    Raises:
+      ProxyError: the proxy's URL is invalid.
+    """
+    if not setting or _is_exempt(host, environ):
+        return None
+    if setting != FROM_ENVIRONMENT:
+        return parse(setting)
+    variable, value = _first_set(_VARIABLES[scheme], environ)
+    return parse(value, variable) if variable else None
+
+
+def unused_variable(scheme: str, host: str, environ: Mapping[str, str] = os.environ) -> str:
+    """For a direct connection that failed: the variable whose proxy curl would have taken, if any."""
+    if is_loopback(host) or _is_exempt(host, environ):
+        return ""
+    return _first_set(_VARIABLES[scheme], environ)[0]
+
+
+def bypass_note(scheme: str, host: str, environ: Mapping[str, str] = os.environ) -> str:
+    """For a failed connection that was to take a proxy and took none: why, if a variable says so."""
+    if _is_exempt(host, environ):
+        return f"no proxy was used, because no_proxy matches {host}"
+    if scheme == "http" and environ.get("HTTP_PROXY"):
+        return "HTTP_PROXY was not used: as for curl, only http_proxy in lower case counts"
+    return ""
+
+
+def matches_no_proxy(host: str, no_proxy: str) -> bool:
+    """Whether *no_proxy* lists *host*: a name by itself or a domain above it, an IP address by itself
+    or a CIDR range. ``*`` counts only as the whole list, and an entry has no port."""
+    if no_proxy == "*":
+        return True
+    entries = no_proxy.replace(",", " ").lower().split()
+    if not entries:
+        return False
+    import ipaddress
+
+    try:
+        address = ipaddress.ip_address(host.partition("%")[0])
+    except ValueError:
+        name = "." + host.lower().removesuffix(".")
+        return any(name.endswith("." + one.removesuffix(".").removeprefix(".")) for one in entries)
+    for entry in entries:
+        with suppress(ValueError):
+            # curl takes a prefix length of 0 for none.
+            if address in ipaddress.ip_network(entry.removesuffix("/0"), strict=False):
+                return True
+    return False
+
+
+def _is_exempt(host: str, environ: Mapping[str, str]) -> bool:
+    return matches_no_proxy(host, _first_set(("no_proxy", "NO_PROXY"), environ)[1])
+
+
+def _first_set(names: tuple[str, ...], environ: Mapping[str, str]) -> tuple[str, str]:
+    """Name and value of the first of these variables that is not empty."""
+    for name in names:
+        if value := unquote(environ.get(name, "")):
+            return name, value
+    return "", ""
