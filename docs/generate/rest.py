@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from novacron.api.component import Services
+from novacron.api.operations.operation import audited_as
 from novacron.api.rest.openapi import document
 from novacron.api.rest.problems import STATUS
 from novacron.api.rest.router import PREFIX, Router
@@ -188,7 +189,8 @@ def rendered() -> str:
         method, path, rule = row.method, PREFIX + row.path, RULES[row.action]
         operation = made["paths"][path][method.lower()]
         text = " ".join(operation["description"].split())
-        audit = f"`{row.action}`" if rule.changes else ""
+        audited = audited_as(row.action, dry_run=row.dry_run == "always")
+        audit = f"`{audited}`" if rule.changes else ""
         lines.append(
             f"| {_call(method, path)} | {_role(rule)} | {audit} | {text}{_answered(operation)} |"
         )

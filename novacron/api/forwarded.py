@@ -12,6 +12,7 @@ import trio
 
 from novacron.api.errors import ForbiddenError, StreamInvalidError
 from novacron.api.operations.caller import Caller
+from novacron.api.operations.operation import audited_as
 from novacron.api.rest.problems import status_of
 from novacron.api.rest.router import PREFIX
 from novacron.api.websocket.remote import RemoteStream, told_of
@@ -34,7 +35,7 @@ log = logging.getLogger("novacron.api")
 
 HIGHEST: Final = Role.OPERATOR
 """The most that another node's word makes of a caller. All that is passed on takes no more, and a node
-with a stolen certificate makes nobody an administrator. The one exception is reading what is ``gathered``: the audit log."""
+with a stolen certificate makes nobody an administrator. The one exception is reading what is ``gathered``, such as the audit log."""
 OUTCOME_TIMEOUT: Final = 2.0
 """Seconds to record how a change ended."""
 UNOPENED: Final = 64
@@ -51,7 +52,7 @@ class ForwardedCalls:
     def __init__(
         self, operations: Iterable[Operation], streams: Streams, audit: AuditLog, peers: Peers
     ) -> None:
-        self._operations = {one.name: one for one in operations if one.orchestrated or one.gathered}
+        self._operations = {one.name: one for one in operations if one.forwardable}
         self._stream_rows = {row.name: row for row in streams.rows()}
         self._streams = streams
         self._audit = audit
@@ -65,7 +66,10 @@ class ForwardedCalls:
             operation, caller, request = _read(self._operations, node, body)
             work = partial(operation.handler, caller, request)
             target = _target(operation, request)
-            result: JsonObject = await self._audited(operation.action, caller, target, work)
+            dry_run = operation.is_dry_run(body.request)
+            result: JsonObject = await self._audited(
+                operation.action, caller, target, work, dry_run=dry_run
+            )
             return result
 
         return await _or_problem(answer)
@@ -108,13 +112,19 @@ class ForwardedCalls:
     # --- Role check and audit log ---- -----------------------------------------------------------
 
     async def _audited(
-        self, action: str, caller: Caller, target: str, work: Callable[[], Awaitable[Any]]
+        self,
+        action: str,
+        caller: Caller,
+        target: str,
+        work: Callable[[], Awaitable[Any]],
+        *,
+        dry_run: bool = False,
     ) -> Any:
         """Run *work* if *caller* may do *action*. A change is on record before it is made."""
-        await self._check(action, caller, target)
+        await self._check(action, caller, target, dry_run=dry_run)
         if not RULES[action].changes:
             return await work()
-        await self._record(action, caller, target, "started")
+        await self._record(action, caller, target, "started", dry_run=dry_run)
         outcome = "failure"
         try:
             answer = await work()
@@ -125,30 +135,36 @@ class ForwardedCalls:
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + OUTCOME_TIMEOUT):
                 try:
-                    await self._record(action, caller, target, outcome)
+                    await self._record(action, caller, target, outcome, dry_run=dry_run)
                 except NovaCronError as exc:
                     log.error("the outcome of a call is not in the audit log: %s", exc)
         return answer
 
-    async def _check(self, action: str, caller: Caller, target: str) -> None:
+    async def _check(
+        self, action: str, caller: Caller, target: str, *, dry_run: bool = False
+    ) -> None:
         decision = decide(caller.principal, action)
         if decision.allowed:
             return
         details = {"reason": ForbiddenError.code, "why": decision.why, **_origin(caller)}
         try:
-            await self._audit.append_denied(action, str(caller), target, caller.via, details)
+            await self._audit.append_denied(
+                audited_as(action, dry_run=dry_run), str(caller), target, caller.via, details
+            )
         except NovaCronError as exc:
             log.error("a denied call is not in the audit log: %s", exc)
         raise ForbiddenError(f"{action} is not allowed", why=decision.why, remedy=decision.remedy)
 
-    async def _record(self, action: str, caller: Caller, target: str, outcome: str) -> None:
+    async def _record(
+        self, action: str, caller: Caller, target: str, outcome: str, *, dry_run: bool
+    ) -> None:
         await self._audit.append(
-            action=action,
+            action=audited_as(action, dry_run=dry_run),
             actor=str(caller),
             target=caller.target or target,
             outcome=outcome,
             source=caller.via,
-            details=_origin(caller),
+            details={**_origin(caller), **({"dry_run": True} if dry_run else {})},
         )
 
 

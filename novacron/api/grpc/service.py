@@ -88,6 +88,7 @@ class _Rpc:
             raise RouteNotFoundError(
                 f"there is no method {path[:200]}", remedy="reflection lists those of this node"
             )
+        self._note_dry_run()
         return path, self._method.row.action if self._method else "access.read", self._answer
 
     async def read(self) -> Message:
@@ -105,7 +106,12 @@ class _Rpc:
             # No path has an empty part, and handlers count on that.
             given = {k: v for k, v in fields.items() if v != "" or f"{{{k}}}" not in parts}
             self._fields, self._node = named_node(given, node) if "{vm}" in parts else (given, node)
+            self._note_dry_run()
         return {"type": "http.request", "body": b""}
+
+    def _note_dry_run(self) -> None:
+        row = self._method and self._method.row
+        self._call.dry_run = isinstance(row, Operation) and row.is_dry_run(self._fields)
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:

@@ -199,6 +199,8 @@ _HOST = (
     "mode",
     "version",
     "labels",
+    "cpus",
+    "memory_bytes",
 )
 
 

@@ -36,7 +36,13 @@ class Node(Group):
         """Take no new machines, and move those that are here to other nodes: running ones while they run."""
         return self._started(await self._orchestration.drains.drain(request, str(caller)))
 
-    @operation("node.drain.plan", "POST /node/drain/plan", action="node.drain", answer="DrainPlan")
+    @operation(
+        "node.drain.plan",
+        "POST /node/drain/plan",
+        action="node.drain",
+        answer="DrainPlan",
+        dry_run="always",
+    )
     async def plan_drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
         """Where each machine would go if this node were drained. Moves none."""
         return await self._orchestration.drains.plan(request)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from novacron.api.errors import InvalidRequestError, NotHereError
 from novacron.component import JsonObject
@@ -56,6 +56,19 @@ class Operation(Record):
     gathered: bool = False
     """Whether other nodes may ask for it, to show the whole cluster, although it is not ``orchestrated``. Only for
     operations that change nothing and reveal no secret."""
+    dry_run: Literal["never", "always", "on request"] = "never"
+    """Whether it only says what its action would do. on request: if the request's field ``dry_run`` is true."""
+
+    @property
+    def forwardable(self) -> bool:
+        """Whether ``/nodes/NODE/`` before its path has that node answer."""
+        return self.orchestrated or self.gathered
+
+    def is_dry_run(self, fields: Mapping[str, Any]) -> bool:
+        """For a request with these *fields*, which need not be valid."""
+        if self.dry_run == "on request":
+            return fields.get("dry_run") is True
+        return self.dry_run == "always"
 
     @property
     def status(self) -> int:
@@ -162,6 +175,11 @@ def request_record(name: str) -> type[BaseModel]:
         if found is not None:
             return found
     raise LookupError(name)
+
+
+def audited_as(action: str, *, dry_run: bool) -> str:
+    """The action in the audit log: a search for migrations must not find their dry runs."""
+    return f"{action}.plan" if dry_run else action
 
 
 def matched(template: str, path: str) -> dict[str, str] | None:

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 class Placement(Group):
     orchestrated = True
 
-    @operation("vm.create.plan", "POST /vms/plan", action="vm.create", answer="Placement")
+    @operation(
+        "vm.create.plan", "POST /vms/plan", action="vm.create", answer="Placement", dry_run="always"
+    )
     async def plan_creation(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Where a new machine would be made, and why there. Makes none."""
         return await self._orchestration.scheduler.plan_new(request, here=caller.here)
@@ -36,6 +38,7 @@ class Placement(Group):
         "POST /cluster/rebalance/plan",
         action="cluster.rebalance",
         answer="RebalancePlan",
+        dry_run="always",
     )
     async def plan_rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """The moves that would be made, with what each costs and gains. Moves nothing."""

@@ -63,7 +63,9 @@ class SharedState(Group):
         # Leaves room for base64 and the other fields.
         return {"id": id, "part_bytes": min(PART_BYTES, limit // 2)}
 
-    @operation("cluster.restore", "POST /cluster/restore", answer="ClusterRestore")
+    @operation(
+        "cluster.restore", "POST /cluster/restore", answer="ClusterRestore", dry_run="on request"
+    )
     async def restore(self, caller: Caller, request: requests.RestoreCluster) -> JsonObject:
         """Put back the records of an uploaded backup that the shared state lacks. Existing records stay,
         no VM is started, and nothing that is revoked becomes valid again."""

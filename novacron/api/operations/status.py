@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 class Status(Group):
     forgiving = True
 
-    @operation("status", "GET /status", action="status.read", answer="NodeStatus")
+    @operation("status", "GET /status", action="status.read", answer="NodeStatus", gathered=True)
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """The node: identity, state, addresses, what is degraded and why, warnings, how many virtual
         machines it has in which state and what they run on."""
@@ -79,7 +79,11 @@ class Status(Group):
         }
 
     @operation(
-        "component.list", "GET /components", action="components.read", answer="ComponentList"
+        "component.list",
+        "GET /components",
+        action="components.read",
+        answer="ComponentList",
+        gathered=True,
     )
     async def components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Every component: state, health, dependencies, attempts, the last failure."""
@@ -95,12 +99,14 @@ class Status(Group):
         status = self._services.node.component(request.name)
         return component_view(status, self._component(request.name))
 
-    @operation("boot.read", "GET /boot", answer="BootReport")
+    @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
     async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """The report of this boot: phases, components, attempts, checkpoints, critical path."""
         return self._services.node.report()
 
-    @operation("boot.list", "GET /boot/reports", action="boot.read", answer="BootList")
+    @operation(
+        "boot.list", "GET /boot/reports", action="boot.read", answer="BootList", gathered=True
+    )
     async def boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """The boots whose reports are kept, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._reports().newest)
@@ -110,7 +116,11 @@ class Status(Group):
         }
 
     @operation(
-        "boot.report", "GET /boot/reports/{boot_id}", action="boot.read", answer="BootReport"
+        "boot.report",
+        "GET /boot/reports/{boot_id}",
+        action="boot.read",
+        answer="BootReport",
+        gathered=True,
     )
     async def kept_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
         """A kept boot report, by its boot id or the first four or more characters of one."""

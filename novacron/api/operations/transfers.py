@@ -31,7 +31,14 @@ class Transfers(Group):
         and why, and each link with its streams."""
         return dict(self._dwcp.statistics())
 
-    @operation("link.list", "GET /links", action="dwcp.read", answer="LinkList", forgiving=False)
+    @operation(
+        "link.list",
+        "GET /links",
+        action="dwcp.read",
+        answer="LinkList",
+        forgiving=False,
+        gathered=True,
+    )
     async def links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
         """The links that this node sends on: the rate now, the band of the next 30 s, what predicts it
         and why, who shares it, and its last samples."""

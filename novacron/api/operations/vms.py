@@ -99,7 +99,11 @@ class Vms(Group):
         return self._started(await self._orchestration.migration.migrate(request, str(caller)))
 
     @operation(
-        "vm.migrate.plan", "POST /vms/{vm}/migrate/plan", action="vm.migrate", answer="MovePlan"
+        "vm.migrate.plan",
+        "POST /vms/{vm}/migrate/plan",
+        action="vm.migrate",
+        answer="MovePlan",
+        dry_run="always",
     )
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Whether a machine could move to another node, how much would be sent, and how long that would

@@ -8,6 +8,7 @@ import trio
 
 from novacron import spans
 from novacron.api.operations.caller import Caller
+from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.security import Principal
 
@@ -26,8 +27,8 @@ class Call:
 
     def __init__(self, scope: Scope, send: Send) -> None:
         self._send = send
-        self._head = scope["method"] == "HEAD"
-        self.method: str = "GET" if self._head else scope["method"]
+        self.head: bool = scope["method"] == "HEAD"
+        self.method: str = "GET" if self.head else scope["method"]
         # A copy: the server below tells a HEAD by its own.
         self.scope: Scope = {**scope, "method": self.method}
         self.scope["state"] = dict(scope.get("state") or {})
@@ -46,6 +47,9 @@ class Call:
         """The status of the answer, once it has begun."""
         self.reading = False
         self.by_cookie = False
+        self.operation: Operation | None = None
+        """Once the route of a REST call is found."""
+        self.dry_run = False
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -58,7 +62,7 @@ class Call:
             if self.span is not None:
                 headers.append((b"x-trace-id", self.span.trace_id.hex().encode()))
             message = {**message, "headers": headers}
-        elif self._head and message["type"] == "http.response.body":
+        elif self.head and message["type"] == "http.response.body":
             message = {**message, "body": b""}
         await self._send(message)
 

@@ -6,6 +6,7 @@ matched to a route and its rule, and only then is a byte of its body read.
 
 from __future__ import annotations
 
+import json
 import logging
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -24,10 +25,11 @@ from novacron.api.errors import (
     UpgradeRequiredError,
 )
 from novacron.api.operations.caller import Caller
-from novacron.api.operations.operation import directed, with_node
+from novacron.api.operations.operation import audited_as, directed, with_node
 from novacron.api.rest.call import Call, Disconnected, lingering, replay
 from novacron.api.rest.problems import incident_of, problem_of, status_of
 from novacron.api.rest.router import PREFIX, Router
+from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError, RateLimitedError
 from novacron.http.asgi import (
     AsgiApp,
@@ -200,7 +202,10 @@ class Gate:
         if call.method == "PUT" and stream:
             receive = self._parts(call, receive)
         else:
-            receive = replay(await self._read_body(call, receive), receive)
+            body = await self._read_body(call, receive)
+            receive = replay(body, receive)
+            if call.operation is not None and call.operation.dry_run == "on request":
+                call.dry_run = call.operation.is_dry_run(_fields(body))
         if RULES[action].changes:
             call.principal = call.principal._replace(address=call.source)
         call.caller = Caller(call.principal, private=is_encrypted(call.scope))
@@ -304,12 +309,14 @@ class Gate:
     # --- Routes ----------------------------------------------------------------------------------
 
     def _stream(self, call: Call, path: str) -> tuple[str, str, AsgiApp] | None:
-        """As :meth:`_route`, for a call that opens a stream, or sends a file as its body."""
+        """As :meth:`_route`, for a call that opens a stream, or sends or fetches a file as a body."""
         opens = call.method == "GET" and wants_websocket(call.scope["headers"])
-        if not opens and call.method != "PUT":
+        # By the path's end, so that no other GET pays for the search. A HEAD must export nothing.
+        downloads = path.endswith("/export") and call.method == "GET" and not call.head
+        if not opens and not downloads and call.method != "PUT":
             return None
         found = self.streams.find(PREFIX, path)
-        if found is None or not (opens or found[0].uploads):
+        if found is None or not (opens or (found[0].downloads if downloads else found[0].uploads)):
             return None
         row, in_path = found
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
@@ -325,6 +332,7 @@ class Gate:
                     f"{path[:200]} is a stream", remedy="open it as a WebSocket"
                 ) from None
             raise
+        call.operation, call.dry_run = operation, operation.dry_run == "always"
         answer = partial(self.router.answer, operation, in_path)
         return PREFIX + operation.path, operation.action, answer
 
@@ -353,11 +361,17 @@ class Gate:
     async def _record_denial(self, call: Call, action: str, reason: str, why: str) -> None:
         try:
             await self._security.audit.append_denied(
-                action,
+                audited_as(action, dry_run=call.dry_run),
                 _actor(call),
                 _target(call),
                 call.source,
-                {"request": call.id, "method": call.method[:16], "reason": reason, "why": why},
+                {
+                    "request": call.id,
+                    "method": call.method[:16],
+                    "reason": reason,
+                    "why": why,
+                    **self._token_name(call),
+                },
             )
         except NovaCronError as exc:
             # It is denied either way.
@@ -365,7 +379,7 @@ class Gate:
 
     async def _audit(self, call: Call, action: str, outcome: str) -> None:
         await self._security.audit.append(
-            action=action,
+            action=audited_as(action, dry_run=call.dry_run),
             actor=_actor(call),
             target=_target(call),
             outcome=outcome,
@@ -375,8 +389,15 @@ class Gate:
                 "method": call.method[:16],
                 "status": call.status,
                 **_user(call),
+                **self._token_name(call),
+                **({"dry_run": True} if call.dry_run else {}),
             },
         )
+
+    def _token_name(self, call: Call) -> dict[str, str]:
+        """For a token of this node alone: no other node can look its name up."""
+        token = self._security.tokens.find(call.principal.name) if call.principal else None
+        return {"token_name": token.name} if token else {}
 
     # --- Size of the body ------------------------------------------------------------------------
 
@@ -452,6 +473,15 @@ class Gate:
         )
         if call.status is None:
             await incident_of(call.id).respond(call.send, call.id)
+
+
+def _fields(body: bytes) -> JsonObject:
+    """Of a JSON body; none if it is malformed, which its operation reports."""
+    try:
+        fields = json.loads(body)
+    except (ValueError, RecursionError):
+        return {}
+    return fields if isinstance(fields, dict) else {}
 
 
 def _actor(call: Call) -> str:

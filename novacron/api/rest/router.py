@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 
 import trio
 
-from novacron.api.errors import MethodError, PolicyError, RouteNotFoundError
+from novacron.api.errors import MethodError, NotHereError, PolicyError, RouteNotFoundError
 from novacron.api.operations import Operation, table
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import Handler, matched, named_node, opened
@@ -116,7 +116,7 @@ class Router:
         """The answer to a call that the gate has let through, from this node or the one it is about."""
         caller: Caller = state["caller"]
         handler = operation.handler
-        if operation.orchestrated:
+        if operation.orchestrated or node:
             await opened(self._services)
             handler = await self._placed(operation, caller, request, node)
         if operation.lasts:
@@ -131,6 +131,13 @@ class Router:
         """The operation's own handler, or one that forwards to the node which the call is about."""
         orchestration = self._services.orchestration
         if orchestration is None or not orchestration.available:
+            if not operation.orchestrated:
+                # Its own handler would pass this node's answer off as another's.
+                raise NotHereError(
+                    "this node cannot forward calls",
+                    why="its component orchestration does not serve",
+                    remedy="ask the other node itself",
+                )
             return operation.handler
         forwarder = orchestration.forwarder
         stranded, vm = orchestration.failover.stranded, getattr(request, "vm", "")
@@ -174,7 +181,7 @@ class Router:
 
 def check_node(operation: Operation, node: str) -> None:
     """Raises RouteNotFoundError: the caller names a *node* for what only this one can answer."""
-    if node and not operation.orchestrated:
+    if node and not operation.forwardable:
         raise RouteNotFoundError(
             f"{operation.name} is not passed on to other nodes",
             remedy="ask that node itself, with its own token",

@@ -29,10 +29,11 @@ from novacron.api.operations.operation import (
 from novacron.api.rest.problems import problem_of, status_of
 from novacron.api.task_events import TaskEvents
 from novacron.api.websocket.consoles import Consoles
+from novacron.api.websocket.download import Download
 from novacron.api.websocket.feed import Feed
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.http.asgi import Receive, Scope, Send, problem_document, respond_json
+from novacron.http.asgi import Receive, Scope, Send, problem_document, respond_json, wants_websocket
 from novacron.http.websocket import MESSAGE, StoppingError, WebSocket, cause_of, converse, fault_of
 from novacron.record import Record
 
@@ -67,6 +68,8 @@ class StreamRow(Record):
     """Whether the same can be sent as the body of a ``PUT``, which is four times as fast."""
     resumable: bool = False
     """Whether a client can come back for the rest: one that reads slowly is cut off."""
+    downloads: bool = False
+    """Whether a ``GET`` without an upgrade has its data as the body."""
 
     def request_record(self) -> type[BaseModel]:
         return request_record(self.request)
@@ -166,7 +169,7 @@ class Streams(Group):
         await stream.tell(self._started(task))
 
     async def export_vm(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
-        """A machine as an archive, to keep or to import elsewhere; then `{"end": true, "sha256": …}`."""
+        """A machine as an archive, to keep or to import elsewhere; then `{"end": true, "sha256": …}`. A plain GET has the archive as its body."""
         import hashlib
 
         machines: Any = self._orchestration.machines
@@ -190,7 +193,7 @@ class Streams(Group):
             row("vm.console", "vm.console", one + "/console", self.console, "OpenConsole"),
             row("vm.screen", "vm.console", one + "/screen", self.screen, "OfVm"),
             row("vm.port", "vm.connect", one + "/port/{port}", self.port, "OpenPort"),
-            row("vm.export", "vm.export", one + "/export", self.export_vm, "OfVm"),
+            row("vm.export", "vm.export", one + "/export", self.export_vm, "OfVm", downloads=True),
             row("vm.import", "vm.create", "/vms/import", self.import_vm, "SendVm", True),
             row(
                 "image.upload",
@@ -218,7 +221,8 @@ class Streams(Group):
         from novacron.api.rest.validation import read_query
 
         uploaded = scope["method"] == "PUT"
-        if not uploaded and (fault := fault_of(scope)):
+        downloaded = row.downloads and not wants_websocket(scope["headers"])
+        if not uploaded and not downloaded and (fault := fault_of(scope)):
             raise StreamInvalidError("the stream cannot be opened", why=fault)
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         in_path, node = named_node(in_path, scope["state"].get("node", ""))
@@ -228,6 +232,11 @@ class Streams(Group):
             with scope["state"]["stopping"].interrupts() as stop:
                 await work(Upload(scope, receive, send))
             if stop.cancelled_caught:
+                raise StoppingError(STOPPED)
+            return
+        if downloaded:
+            guard = partial(end_with_token, scope["state"]["authenticate"])
+            if not await Download(scope, receive, send).run(work, guard):
                 raise StoppingError(STOPPED)
             return
 

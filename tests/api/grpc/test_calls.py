@@ -194,7 +194,7 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         *chunks, last = await waited(list, await client.call("VmExport", vm="web"))
         assert hashlib.sha256(b"".join(one.data for one in chunks)).hexdigest() == last.sha256
         client.options["metadata"].append(("novacron-node", "b"))
-        assert "not passed on" in (await failure(client.call("Status")))[1]
+        assert "not passed on" in (await failure(client.call("Whoami")))[1]
         await client.call(
             "ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}]
         )

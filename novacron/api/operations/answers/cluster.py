@@ -93,6 +93,10 @@ class ClusterNode(MemberView):
     mode: str | None = Field(description="Its network mode.")
     version: str | None = Field(description="Its release.")
     labels: dict[str, str] | None
+    cpus: int | None = Field(
+        None, description="The host's CPUs; `cpus_limit` allows for overcommit."
+    )
+    memory_bytes: int | None = Field(None, description="The host's memory.")
     taken_vms: dict[str, str] = Field(
         {}, description="Its machines that others have started since it is lost: name to node."
     )

@@ -1,0 +1,78 @@
+"""A stream from the node as the body of a plain ``GET``, which a browser or curl writes straight to a file."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import trio
+
+from novacron.api.errors import UpgradeRequiredError
+from novacron.api.rest.call import Disconnected
+from novacron.http.asgi import Receive, Scope, Send
+from novacron.http.websocket import cause_of
+
+_HEADERS = ((b"content-type", b"application/octet-stream"), (b"content-disposition", b"attachment"))
+
+
+class Download:
+    """Has the interface of a WebSocket. A download that fails lacks the end of its body: clients report that.
+
+    Raises:
+      UpgradeRequiredError: the request is HTTP/1.0, where a body that was cut short looks complete.
+    """
+
+    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope.get("http_version") == "1.0":
+            raise UpgradeRequiredError(
+                "cannot download with HTTP/1.0",
+                why="the client could not tell a partial file from a complete one",
+                remedy="use HTTP/1.1; in nginx, set proxy_http_version 1.1",
+            )
+        self._deadline = scope["state"]["deadline"]
+        self._stopping = scope["state"]["stopping"]
+        self._receive = receive
+        self._send = send
+        self._complete = False
+
+    async def run(
+        self, work: Callable[[Download], Awaitable[None]], guard: Callable[[], Awaitable[None]]
+    ) -> bool:
+        """Do *work*, unless *guard* raises first. False: the node stopped before all was sent.
+
+        Raises Disconnected: the client left.
+        """
+        try:
+            with self._stopping.interrupts() as stop:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(guard)
+                    # The server discards what is sent to a client that has left.
+                    nursery.start_soon(self._cancel_on_disconnect, nursery.cancel_scope)
+                    await work(self)
+                    nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            raise cause_of(group) from None
+        if self._complete:
+            await self._send({"type": "http.response.body", "body": b""})
+        elif not stop.cancelled_caught:
+            raise Disconnected
+        return self._complete
+
+    async def accept(self) -> None:
+        self._deadline.deadline = math.inf
+        await self._send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
+
+    async def receive(self) -> None:
+        await trio.sleep_forever()
+
+    async def send(self, data: bytes) -> None:
+        await self._send({"type": "http.response.body", "body": data, "more_body": True})
+
+    async def tell(self, content: Mapping[str, Any]) -> None:
+        self._complete = content.get("end") is True
+
+    async def _cancel_on_disconnect(self, scope: trio.CancelScope) -> None:
+        while (await self._receive())["type"] != "http.disconnect":
+            pass
+        scope.cancel()
