@@ -58,6 +58,12 @@ class TransientError(NovaCronError):
     retryable = True
 
 
+class UnansweredError(TransientError):
+    """Look before a retry: no answer came, and a change may have been made."""
+
+    code = "novacron.unanswered"
+
+
 class UnavailableError(NovaCronError):
     """Degrade: the thing is not there on this machine or at this time."""
 

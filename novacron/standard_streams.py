@@ -54,12 +54,12 @@ class _Diagnostics(TextIOWrapper):
 
 def printing(command: Callable[[], int], prefix: str = "") -> int:
     """The exit status of *command*; a failure, said behind *prefix*, if its output cannot be written."""
+    status = exits.OK
     try:
         status = command()
         sys.stdout.flush()
     except BrokenPipeError:
-        give_up_output()  # `… | head`: the reader has seen enough.
-        return exits.OK
+        give_up_output()  # `… | head`: the reader has seen enough. A failure stays one.
     except OSError as error:
         # A failed write to a stream names no file.
         lost = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)

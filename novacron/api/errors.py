@@ -11,6 +11,7 @@ from novacron.errors import (
     LocalProtocolError,
     NotFoundError,
     TransientError,
+    UnansweredError,
     UnavailableError,
 )
 
@@ -51,7 +52,7 @@ class BodyTooLargeError(ApiError, LimitError):
     code = "api.body_too_large"
 
 
-class DeadlineError(ApiError, TransientError):
+class DeadlineError(ApiError, UnansweredError):
     """The request took longer than ``api.request_timeout``."""
 
     code = "api.deadline"

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron import rights
 from novacron.address import dialable, is_loopback, join_address
+from novacron.cli.client_errors import GatewayError, NodeBusyError, OutcomeUnknownError
 from novacron.cli.client_errors import NodeAnswerError as NodeAnswerError
 from novacron.cli.client_errors import NodeDeniedError as NodeDeniedError
 from novacron.cli.client_errors import NodeLacksError as NodeLacksError
@@ -27,6 +28,7 @@ from novacron.text import decode
 
 if TYPE_CHECKING:
     import argparse
+    import http.client
 
 
 DEADLINE = 10.0
@@ -42,6 +44,15 @@ UPLOAD_DEADLINE = 300.0
 _NO_TOKEN = "it does not hold a token"
 MAX_ANSWER = 16 * 1024 * 1024
 """Bytes. The longest honest answer, a boot report of a large node, is far below."""
+
+_READING_POSTS = ("/plan", "cluster/backup", "cluster/restore/parts", "node/doctor")
+"""Endings of the paths at which a POST changes nothing in the cluster."""
+_WHERE_TO_LOOK = (
+    ("/exec", "the command may have run, or still run: look in the guest"),
+    ("transfers", "check with `novacron transfers`"),
+    ("cluster/restore", "check with `novacron cluster status`"),
+    ("tokens", "check with `novacron token list --cluster`"),
+)
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
@@ -104,7 +115,8 @@ class NodeClient(Endpoint):
         begins with what the node says, where that names what was asked for.
 
         Raises:
-          ApiError: as :meth:`get`. The node may have done it, if it was lost while it answered.
+          OutcomeUnknownError: it was sent, and no answer says whether the node did it.
+          ApiError: as :meth:`get`.
         """
         body = b"" if content is None else json.dumps(content).encode()
         return self._call("POST", path, body, doing, deadline)
@@ -153,19 +165,52 @@ class NodeClient(Endpoint):
         deadline: float,
         length: int | None = None,
     ) -> Any:
-        status, body = self._request(method, self.target(path), content, deadline, length)
+        changes = method != "GET" and not (method == "POST" and path.endswith(_READING_POSTS))
+        connection = self.connect(deadline)
         try:
-            answer = json.loads(body)
-        except (ValueError, RecursionError) as exc:
-            raise NodeAnswerError(
+            status, body = self._request(connection, method, path, content, deadline, length)
+        except _UploadCutError:
+            raise
+        except (NodeUnreachableError, NodeAnswerError) as error:
+            if changes:
+                raise _outcome_unknown(error, path) from error
+            raise
+        finally:
+            connection.close()
+        answer = _decoded(body)
+        if status < 400 and answer is not None:
+            return answer
+        failure = self.error_of(doing and f"the node refused to {doing}", status, body)
+        # Earlier releases say it by the code alone.
+        in_doubt = isinstance(answer, dict) and (
+            answer.get("outcome") == "unknown" or answer.get("code") == "api.deadline"
+        )
+        if changes and (in_doubt or isinstance(failure, GatewayError) or status < 300):
+            raise _outcome_unknown(failure, path)
+        raise failure
+
+    def error_of(self, what: str, status: int, body: bytes) -> ApiError:
+        """The error for a response that is no success; *what* as for :meth:`refusal`."""
+        problem = _decoded(body)
+        members = problem if isinstance(problem, dict) else {}
+        # Gateways may answer in JSON too. Only a node names the call, and none answers 504.
+        if (
+            status == 504
+            or (status == 502 and "instance" not in members)
+            or (status == 503 and "detail" not in members)
+        ):
+            return GatewayError(
+                f"the gateway at {self.address} cannot reach the node",
+                why=f"it answers with status {status}",
+                remedy="check that the node runs, and read the gateway's log",
+            )
+        if problem is None:
+            return NodeAnswerError(
                 f"cannot understand the answer of {self.address}",
                 why=f"status {status}, and the body is not JSON",
                 remedy="check that --address names a NovaCron node's REST interface",
-            ) from exc
-        if status >= 400:
-            refused = doing and f"the node refused to {doing}"
-            raise self.refusal(refused, status, answer if isinstance(answer, dict) else {})
-        return answer
+            )
+        return self.refusal(what, status, members)
 
     def refusal(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:
         """A problem document (RFC 9457) as an error. An empty *what* is taken from the document."""
@@ -186,7 +231,7 @@ class NodeClient(Endpoint):
                 what, why=why, remedy=remedy or "check the node's version", key=key
             )
         if status in (429, 503):
-            return NodeUnreachableError(what, why=why, remedy=remedy or "try again later", key=key)
+            return NodeBusyError(what, why=why, remedy=remedy or "try again later", key=key)
         if status >= 500:
             # A refusal of the request (4xx) is not logged: its message is all there is to say.
             remedy = remedy or "see the node's log"
@@ -194,11 +239,12 @@ class NodeClient(Endpoint):
 
     def _request(
         self,
+        connection: http.client.HTTPConnection,
         method: str,
-        target: str,
+        path: str,
         content: bytes | Iterable[bytes] | None,
         deadline: float,
-        length: int | None = None,
+        length: int | None,
     ) -> tuple[int, bytes]:
         import http.client
         import ssl
@@ -208,13 +254,14 @@ class NodeClient(Endpoint):
             headers |= {"Content-Type": "application/octet-stream", "Content-Length": str(length)}
         elif content:
             headers["Content-Type"] = "application/json"
-        connection = self.connect(deadline)
+        sent = False
         try:
             # A body that is refused before it is whole is answered all the same.
             with suppress(
                 BrokenPipeError, ConnectionResetError, ssl.SSLEOFError, ssl.SSLZeroReturnError
             ):
-                connection.request(method, target, content, headers)
+                connection.request(method, self.target(path), content, headers)
+                sent = True
             answer = connection.getresponse()
             body = answer.read(MAX_ANSWER + 1)
             if len(body) > MAX_ANSWER:
@@ -223,11 +270,54 @@ class NodeClient(Endpoint):
                     why=f"it is longer than {MAX_ANSWER} bytes",
                     remedy="check that --address names a NovaCron node's REST interface",
                 )
+            if answer.length:
+                # With a limit, read() returns a short body without complaint.
+                raise http.client.IncompleteRead(body, answer.length)
             return answer.status, body
+        except http.client.IncompleteRead as exc:
+            raise NodeUnreachableError(
+                f"the response from {self.address} is incomplete",
+                why="the node or a gateway closed the connection before its end",
+                remedy="check that the node runs, with `novacron status`",
+            ) from exc
         except (OSError, http.client.HTTPException) as exc:
-            raise self.failure(exc, deadline) from exc
-        finally:
-            connection.close()
+            error = self.failure(exc, deadline)
+            if length is None or sent:
+                raise error from exc
+            raise _UploadCutError(
+                "the upload was cut short, and nothing was imported",
+                why=f"{error.what}: {error.why}",
+                remedy="check that the node runs, and send the file again",
+            ) from exc
+
+
+class _UploadCutError(NodeUnreachableError):
+    """The node got only a part of a file, which it discards."""
+
+
+def _decoded(body: bytes) -> Any:
+    """None where *body* is not JSON."""
+    try:
+        return json.loads(body)
+    except (ValueError, RecursionError):
+        return None
+
+
+def _outcome_unknown(cause: ApiError, path: str) -> OutcomeUnknownError:
+    look = next(
+        (
+            advice
+            for part, advice in _WHERE_TO_LOOK
+            if (path.endswith(part) if part.startswith("/") else path.startswith(part))
+        ),
+        "check with `novacron task list --all` and `novacron events`",
+    )
+    return OutcomeUnknownError(
+        "the outcome is unknown: the node may have carried out the request",
+        why=f"{cause.what}: {cause.why}",
+        remedy=f"{look} before you repeat it",
+        key=cause.key,
+    )
 
 
 def client_for(args: argparse.Namespace) -> NodeClient:

@@ -25,6 +25,20 @@ class NodeUnreachableError(ApiError, TransientError):
     code = "cli.unreachable"
 
 
+class NodeBusyError(NodeUnreachableError):
+    """The node itself answers 429 or 503."""
+
+
+class GatewayError(NodeUnreachableError):
+    """A reverse proxy answers 502, 503 or 504 in the node's place."""
+
+
+class OutcomeUnknownError(ApiError, UnavailableError):
+    """A change was sent and not answered. No NodeUnreachableError, so that nothing sends it again."""
+
+    code = "cli.outcome_unknown"
+
+
 class NodeDeniedError(ApiError, DeniedError):
     """The node does not let this caller in."""
 

@@ -1,10 +1,11 @@
-"""Following transfers until they end, also over a restart of the node."""
+"""Reading from a node across its restart or a gateway's outage, and following transfers that way."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from novacron.cli.client import (
     NodeClient,
@@ -12,10 +13,14 @@ from novacron.cli.client import (
     NodeUnreachableError,
     client_for,
 )
+from novacron.cli.client_errors import GatewayError
 from novacron.cli.output.progress import ENDED, Screen, View
+from novacron.errors import ApiError
 
 if TYPE_CHECKING:
     import argparse
+
+T = TypeVar("T")
 
 POLL = 0.25
 """Seconds between two looks: a bar moves smoothly, and it is a tenth of what api.rate_limit allows."""
@@ -28,7 +33,7 @@ RETRY = 0.5
 
 
 class Follower:
-    """Asks the node, and asks again when it was away.
+    """Asks the node, and asks again when it was away. For reads only: a change is never sent twice.
 
     Args:
       say: Gets a sentence when the node goes away and when it is back.
@@ -39,21 +44,62 @@ class Follower:
         self.say = say
         self.client: NodeClient = client_for(args)
 
-    def get(self, path: str) -> Any:
+    def get(self, path: str, doing: str | None = None) -> Any:
         """The answer to ``GET``, from this run of the node or the next.
 
         Raises:
           ApiError: it refused, or was away for longer than :data:`PATIENCE` seconds.
         """
-        return self.patiently(lambda: self.client.get(path))
+        return self.patiently(lambda: self.client.get(path, doing))
 
-    def patiently(self, ask: Callable[[], Any]) -> Any:
+    def first(self, ask: Callable[[], T]) -> T:
+        """A command's first call. A wrong address is an error at once, but a gateway that answers for
+        its node is waited for. Raises as :meth:`get`."""
+        try:
+            return ask()
+        except GatewayError as error:
+            return self._wait(ask, error)
+
+    def patiently(self, ask: Callable[[], T]) -> T:
         """Call *ask* until the node answers. Raises as :meth:`get`."""
         try:
             return ask()
-        except (NodeUnreachableError, NodeNotRunningError) as exc:
-            self.say(f"{exc.what}: {exc.why}; waiting up to {PATIENCE:g} s for it")
-        deadline = time.monotonic() + PATIENCE
+        except (NodeUnreachableError, NodeNotRunningError) as error:
+            return self._wait(ask, error)
+
+    def reopening(self, session: Callable[[], T], most_cuts: float) -> T:
+        """Run *session*, which opens a stream, anew after each of up to *most_cuts* cuts.
+
+        Raises:
+          ApiError: as :meth:`get`, or the stream broke for another reason.
+        """
+        from novacron.cli.streams import StreamCutError
+
+        cuts, deadline = 0, None
+        while True:
+            try:
+                return session()
+            except StreamCutError as error:
+                cuts += 1
+                if cuts > most_cuts:
+                    raise
+                deadline = self._announce(error)
+            except NodeUnreachableError as error:
+                if deadline is None and isinstance(error, GatewayError):
+                    deadline = self._announce(error)
+                elif deadline is None or time.monotonic() > deadline:
+                    raise
+            time.sleep(RETRY)
+            with suppress(NodeNotRunningError):
+                self.client = client_for(self._args)
+
+    def _announce(self, error: ApiError) -> float:
+        """Say that the node is waited for; returns until when."""
+        self.say(f"{error.what}: {error.why}; waiting up to {PATIENCE:g} s for it")
+        return time.monotonic() + PATIENCE
+
+    def _wait(self, ask: Callable[[], T], error: ApiError) -> T:
+        deadline = self._announce(error)
         while True:
             time.sleep(RETRY)
             try:

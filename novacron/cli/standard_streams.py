@@ -4,6 +4,7 @@ a switch to non-blocking would surprise."""
 from __future__ import annotations
 
 import os
+import stat
 
 import trio
 
@@ -21,6 +22,22 @@ async def read_input(descriptor: int) -> bytes:
         return os.read(descriptor, READ)
     except OSError:
         return b""  # A terminal that was closed.
+
+
+def has_input(descriptor: int) -> bool:
+    """Whether unread bytes wait in a pipe, a socket or a file. None is taken."""
+    import fcntl
+    import termios
+
+    try:
+        status = os.fstat(descriptor)
+        if stat.S_ISREG(status.st_mode):
+            return os.lseek(descriptor, 0, os.SEEK_CUR) < status.st_size
+        if stat.S_ISCHR(status.st_mode):
+            return False  # What is typed ahead is meant for the shell.
+        return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
+    except OSError:
+        return False
 
 
 async def write_output(descriptor: int, data: bytes) -> None:

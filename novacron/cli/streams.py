@@ -33,14 +33,22 @@ MESSAGE = 1024 * 1024
 MOST_RECEIVED = 16 * 1024 * 1024
 READ = 256 * 1024
 
-_NORMAL = (1000, 1001)
-"""Close codes of a stream that came to its end."""
+_NORMAL = 1000
+"""The only close code of a stream that came to its end."""
+_CUT = (1001, 1006, 1012)
+"""Close codes of a node that stops, a connection that broke, and a gateway that restarts."""
+_PEER_LOST = "http.stream_lost"
+"""The problem code where the node that has the VM went away behind the one that relays."""
 
 
 class StreamBrokenError(ApiError, TransientError):
     """A stream ended before what it was for was done."""
 
     code = "cli.stream"
+
+
+class StreamCutError(StreamBrokenError):
+    """A node or a gateway went away; the stream can be opened again once it is back."""
 
 
 class Stream:
@@ -75,7 +83,7 @@ class Stream:
         try:
             message = await self._connection.get_message()
         except ConnectionClosed as exc:
-            if exc.reason is not None and exc.reason.code in _NORMAL:
+            if exc.reason is not None and exc.reason.code == _NORMAL:
                 return None
             raise self._broken(exc.reason) from exc
         if isinstance(message, bytes):
@@ -91,11 +99,17 @@ class Stream:
                 remedy="use the command of the node's release",
             )
         if isinstance(problem := content.get("error"), dict):
+            if problem.get("code") == _PEER_LOST:
+                raise StreamCutError(
+                    f"lost {self._what}",
+                    why=str(problem.get("detail") or ""),
+                    remedy="see whether the VM's node runs with `novacron nodes`",
+                )
             raise _refusal(problem, self._what)
         return content
 
     async def keep_alive(self) -> None:
-        """Ping now and then, for as long as it is open."""
+        """Ping for as long as it is open, so that TCP notices a host that has lost power."""
         import trio
         from trio_websocket import ConnectionClosed
 
@@ -108,9 +122,10 @@ class Stream:
 
     def _broken(self, reason: CloseReason | None) -> StreamBrokenError:
         said = (reason.reason if reason else None) or ""
-        return StreamBrokenError(
+        kind = StreamCutError if reason is None or reason.code in _CUT else StreamBrokenError
+        return kind(
             f"lost {self._what}",
-            why=said or "the node closed the connection",
+            why=said or "the node or a gateway closed the connection",
             remedy=""
             if said
             else "see whether the node runs with `novacron status`, and try again",
@@ -163,7 +178,9 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
                     remedy="see whether it runs with `novacron status`",
                 )
             try:
-                yield Stream(connection, what)
+                stream = Stream(connection, what)
+                nursery.start_soon(stream.keep_alive)
+                yield stream
                 with trio.move_on_after(CLOSING):
                     await connection.aclose()
             finally:
@@ -173,21 +190,7 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
     except* ConnectionRejected as group:
         rejection = _first(group)
         assert isinstance(rejection, ConnectionRejected)
-        raise _rejected(client, rejection.status_code, rejection.body, what) from rejection
-
-
-def _rejected(client: NodeClient, status: int, body: bytes | None, what: str) -> ApiError:
-    try:
-        problem = json.loads(body or b"")
-    except ValueError:
-        problem = None
-    if not isinstance(problem, dict):
-        return NodeAnswerError(
-            f"cannot open {what}",
-            why=f"{client.address} answers with status {status} and says no more",
-            remedy="check that --address names a NovaCron node of this release",
-        )
-    return client.refusal("", status, problem)
+        raise client.error_of("", rejection.status_code, rejection.body or b"") from rejection
 
 
 def run(work: Callable[..., Awaitable[T]], *arguments: Any) -> T:

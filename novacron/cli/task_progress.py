@@ -10,6 +10,11 @@ from typing import Any, Self
 
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.client import NodeClient
+from novacron.cli.client_errors import (
+    NodeNotRunningError,
+    NodeUnreachableError,
+    OutcomeUnknownError,
+)
 from novacron.cli.follower import Follower
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import seconds, size
@@ -25,6 +30,7 @@ Start = Callable[[NodeClient], Any]
 FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID = 8
+_UNDONE = {"node.undrain": "stayed", "cluster.rebalance": "failed"}
 
 QUIET = 0.4
 """Seconds without a bar: most tasks are done by then."""
@@ -48,12 +54,12 @@ class Work:
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
         self.advance = Advance(silent=args.json or args.quiet, lines=False)
-        self._follower = Follower(args, self.advance.say)
+        self.follower = Follower(args, self.advance.say)
 
     @property
     def client(self) -> NodeClient:
         """The current client: the node may have restarted on another port."""
-        return self._follower.client
+        return self.follower.client
 
     def end_of(self, task: Task) -> Task:
         """*task* once it has ended, also over a restart of the node."""
@@ -65,7 +71,15 @@ class Work:
                 self.advance.show(words(task), progress["done"], progress["total"])
             wait = HOLD if quiet <= 0 else quiet
             path = f"tasks/{task['id']}?wait={wait:.2f}&version={task['version']}"
-            task = self._follower.get(path)
+            try:
+                task = self.follower.get(path)
+            except (NodeUnreachableError, NodeNotRunningError) as error:
+                id = task["id"][:SHORT_ID]
+                raise OutcomeUnknownError(
+                    f"lost track of {title(task)}, which may still be running",
+                    why=f"{error.what}: {error.why}",
+                    remedy=f"once the node is back, `novacron task watch {id}` shows how it ends",
+                ) from error
         self.advance.close()
         return task
 
@@ -102,7 +116,7 @@ class Work:
             return EXIT_INTERRUPTED
         if self._args.json:
             print(as_json({"tasks": tasks} if several else tasks[0]))
-        failed = any(task["state"] in ENDED - {"done"} for task in tasks)
+        failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
         return FAILED if failed or refused else 0
 
     def _report(self, task: Task, said: Callable[[Task], str]) -> None:
@@ -115,14 +129,28 @@ class Work:
             print_error(failure(task))
             if notes := with_notes("", task).strip():
                 print(notes, file=sys.stderr)
-        elif not self._args.quiet:
-            print(said(task))
+        else:
+            if not self._args.quiet:
+                print(said(task))
+            if not succeeded(task):
+                print_error(failure(task))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exc: object) -> None:
         self.advance.close()
+
+
+def succeeded(task: Task) -> bool:
+    """Whether *task* is done, and left nothing undone."""
+    return task["state"] == "done" and not _left_undone(task)
+
+
+def _left_undone(task: Task) -> list[str]:
+    """The migrations that failed in an undrain or a rebalance, which are done all the same."""
+    member = _UNDONE.get(task["kind"])
+    return list((task.get("result") or {}).get(member, ())) if member else []
 
 
 def with_notes(line: str, task: Task) -> str:
@@ -174,7 +202,13 @@ def still_running(task: Task) -> str:
 
 
 def failure(task: Task) -> TaskFailedError:
-    """Why *task* is not done, as an error."""
+    """Why *task* has not succeeded, as an error."""
+    if undone := _left_undone(task):
+        return TaskFailedError(
+            f"{title(task)} is incomplete",
+            why="\n".join(map(cell, undone)),
+            remedy="remove the cause, and run it again",
+        )
     error = task["error"] or {}
     fallback = "was cancelled" if task["state"] == "cancelled" else "failed"
     return TaskFailedError(

@@ -66,7 +66,7 @@ def watch(args: argparse.Namespace) -> int:
 
     follower = Follower(args, say)
     # A wrong address is an error at once; only a node that has answered is waited for.
-    shown, seen = look(), None
+    shown, seen = follower.first(look), None
     while True:
         essence = getattr(args, "essence", shown)
         if terminal and not (args.json or history):

@@ -300,8 +300,8 @@ class MachinesStandIn:
 
     async def console(self, reference: str) -> trio.abc.Stream:
         self._find(reference)
-        own, self.guest = trio.testing.memory_stream_pair()
-        return own
+        self.own, self.guest = trio.testing.memory_stream_pair()
+        return self.own
 
     async def screen(self, reference: str) -> trio.abc.Stream:
         raise VmConflictError("web has no screen", remedy="novacron vm edit web --display vnc")

@@ -173,6 +173,8 @@ async def test_a_node_that_breaks_off_is_named(pair: Pair) -> None:
     assert lost.status_code == 503
     assert "b did not answer" in lost.json()["detail"]
     assert "may have done what" in lost.json()["remedy"]
+    assert (lost.json()["code"], lost.json()["outcome"]) == ("vm.unresponsive", "unknown")
+    assert "retry-after" not in lost.headers
 
 
 async def test_all_machines_are_listed_with_their_nodes(pair: Pair) -> None:

@@ -19,6 +19,7 @@ from novacron.errors import ApiError, DatabaseError, NovaCronError
 
 AXIS = {
     errors.TransientError: 503,
+    errors.UnansweredError: 503,
     errors.UnavailableError: 503,
     errors.InvalidError: 422,
     errors.DeniedError: 403,

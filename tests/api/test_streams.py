@@ -125,6 +125,30 @@ async def test_a_port_of_the_guest_can_be_half_closed(node: Node, served: Api) -
     assert node.orchestration.told == [("port", 22)]
 
 
+async def test_a_port_that_does_not_take_its_input_is_a_failure(node: Node, served: Api) -> None:
+    assert node.orchestration is not None
+    async with opened(node, "/vms/web/port/22") as stream:
+        guest = node.orchestration.machines.guest
+        await guest.send_all(b"busy")
+        assert await stream.get_message() == b"busy"
+        refused = trio.Event()
+
+        async def reset() -> None:
+            refused.set()
+            raise trio.BrokenResourceError
+
+        node.orchestration.machines.own.send_stream.send_all_hook = reset
+        await stream.send_message(b"GET /")
+        await refused.wait()
+        await guest.send_all(b"bye")
+        await guest.send_eof()
+        assert await stream.get_message() == b"bye"
+        assert json.loads(await stream.get_message())["error"]["code"] == "api.guest_away"
+        with pytest.raises(ConnectionClosed) as closed:
+            await stream.get_message()
+    assert closed.value.reason.code == 1011
+
+
 @pytest.mark.parametrize("path", ["/images/upload?name=a&kind=iso&size=5", "/vms/import?name=a"])
 async def test_an_upload_is_answered_with_the_task_that_goes_on(
     node: Node, served: Api, path: str

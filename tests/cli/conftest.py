@@ -33,10 +33,14 @@ class Answers:
         """Answered for ``/tasks/ID``, whatever the query."""
         self.streams: dict[str, Callable[[Peer], None]] = {}
         """What is done with a WebSocket, by path without its query; others are refused."""
+        self.otherwise: tuple[int, Any] = (404, {"title": "Not Found"})
+        """The answer at any other path."""
         self.address = ""
 
 
 HANG_UP = object()
+TRUNCATED = object()
+"""A body that ends before its Content-Length, and is valid JSON up to there."""
 
 
 class Server(ThreadingHTTPServer):
@@ -54,7 +58,8 @@ def rest() -> Iterator[Answers]:
         def do_GET(self) -> None:
             answers.asked.append((self.path, self.headers.get("Authorization")))
             stream = answers.streams.get(self.path.partition("?")[0])
-            if stream is not None and self.headers.get("Upgrade") == "websocket":
+            refused = answers.in_turn.get(self.path)
+            if stream is not None and not refused and self.headers.get("Upgrade") == "websocket":
                 stream(Peer(self))
             else:
                 self.answer()
@@ -66,7 +71,9 @@ def rest() -> Iterator[Answers]:
 
         def do_PUT(self) -> None:
             path, _, query = self.path.partition("?")
-            if answers.by_path[path][0] < 400:  # What is refused is not read.
+            if (
+                answers.by_path.get(path, answers.otherwise)[0] < 400
+            ):  # What is refused is not read.
                 content = self.rfile.read(int(self.headers["Content-Length"]))
                 answers.uploaded.append((path, dict(parse_qsl(query)), content))
             self.path = path
@@ -86,15 +93,16 @@ def rest() -> Iterator[Answers]:
             if turns:
                 status, body = turns.pop(0)
             else:
-                status, body = answers.by_path.get(self.path, (404, {"title": "Not Found"}))
+                status, body = answers.by_path.get(self.path, answers.otherwise)
                 place, _, id = self.path.partition("?")[0].rpartition("/")
                 if place == "/api/v1/tasks" and id in answers.tasks:
                     status, body = 200, answers.tasks[id]
             if body is HANG_UP:
                 return
+            missing, body = (9, {}) if body is TRUNCATED else (0, body)
             data = body if isinstance(body, bytes) else json.dumps(body).encode()
             self.send_response(status)
-            self.send_header("Content-Length", str(len(data)))
+            self.send_header("Content-Length", str(len(data) + missing))
             self.end_headers()
             self.wfile.write(data)
 

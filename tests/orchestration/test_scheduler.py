@@ -12,7 +12,9 @@ from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.data_directory import DataDirectory
+from novacron.errors import RemoteProtocolError
 from novacron.ml.component import Ml
+from novacron.orchestration.hosts.forwarder import PeerUnansweredError
 from novacron.orchestration.hosts.status import HostStatus, PoolSpace
 from novacron.orchestration.requests import (
     CreateVm,
@@ -180,7 +182,18 @@ async def test_a_host_that_refuses_is_not_the_last_word(pair):
     assert (names(a), names(b)) == ([], ["x"])
 
 
-async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair):
+async def test_no_second_host_is_asked_after_an_incident_on_the_first(pair, monkeypatch):
+    a, b = pair
+    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    assert plan["node"] == "a"
+    incident = AsyncMock(side_effect=RemoteProtocolError("an unexpected error"))
+    monkeypatch.setattr(a.swarm.scheduler, "_create_here", incident)
+    with pytest.raises(RemoteProtocolError):
+        await made(a, "x")
+    assert names(b) == []
+
+
+async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, monkeypatch):
     a, b = pair
     for name in ("one", "two"):
         await create(b, name)
@@ -190,8 +203,24 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair):
     assert move["gain"] == pytest.approx(1 / b.admission.cpus, abs=0.01)
     assert move["bytes"] > 0
     assert names(a) == []
+    ask, asked, unanswered = a.swarm.forwarder.ask, [], {"vm.migrate", "task.read"}
+
+    async def loses_one_of_each(node, operation, *arguments, **options):
+        asked.append(operation)
+        if operation in unanswered:
+            unanswered.remove(operation)
+            raise PeerUnansweredError("b did not answer")
+        return await ask(node, operation, *arguments, **options)
+
+    monkeypatch.setattr(a.swarm.forwarder, "ask", loses_one_of_each)
+    monkeypatch.setattr("novacron.orchestration.hosts.restarts.RETRY_SECONDS", 0.0)
+    # A migration that may be under way ends the task; a read is repeated.
+    task = await a.swarm.rebalancer.start(Rebalance(even=True), "ann", ANN)
+    assert (await a.tasks.ended(task.id)).error["code"] == "vm.unresponsive"
+    assert asked.count("vm.migrate") == 1
     task = await a.swarm.rebalancer.start(Rebalance(even=True), "ann", ANN)
     result = await ended(a, task)
+    assert (asked.count("vm.migrate"), result["failed"]) == (2, [])
     assert [one["vm"] for one in result["moves"]] == [move["vm"]]
     assert len(names(a)) == len(names(b)) == 1
     plan = await a.swarm.rebalancer.plan(Rebalance(), ANN)

@@ -82,6 +82,7 @@ class Exchange:
         self._held = bytearray()
         self._whole = False
         self._begun = False
+        self._outcome_unknown = False
         self._trailers: dict[bytes, bytes] = {}
         self.code: Code | None = None
         self.request_id = ""
@@ -191,6 +192,7 @@ class Exchange:
         text = "; ".join(filter(None, [problem["detail"], problem.get("remedy")]))
         self._trailers[b"grpc-message"] = _escaped(text)
         self._trailers[b"novacron-code"] = _escaped(problem["code"])
+        self._outcome_unknown = problem.get("outcome") == "unknown"
         if problem.get("key"):
             self._trailers[b"novacron-key"] = _escaped(problem["key"])
 
@@ -203,6 +205,9 @@ class Exchange:
         # Only where a log has it: to pack a header that is new each time is a tenth of a read.
         if self.request_id and (changes or self.code is not Code.OK):
             self._trailers[b"x-request-id"] = self.request_id.encode()
+        if changes and self._outcome_unknown:
+            # Forbids a retry, also to a client whose policy repeats UNAVAILABLE.
+            self._trailers[b"grpc-retry-pushback-ms"] = b"-1"
         trailers = [(b"grpc-status", b"%d" % self.code), *self._trailers.items()]
         if self._begun:
             await self._send({"type": "http.response.trailers", "headers": trailers})

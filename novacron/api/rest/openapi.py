@@ -37,6 +37,7 @@ PROBLEM = {
         "instance": {"type": "string", "description": "The call, as in X-Request-Id."},
         "code": {"type": "string", "description": "Stable; what programs decide on."},
         "remedy": {"type": "string"},
+        "outcome": {"type": "string", "description": "`unknown`: a change may have been made."},
         "key": {"type": "string", "description": "The configuration key concerned."},
     },
 }

@@ -25,6 +25,7 @@ from novacron.errors import (
     RateLimitedError,
     RemoteProtocolError,
     TransientError,
+    UnansweredError,
     UnavailableError,
 )
 from novacron.http.asgi import Send, respond_problem
@@ -42,6 +43,7 @@ STATUS: tuple[tuple[type[NovaCronError], int], ...] = (
     # After those three: where an error is invalid input as well, they say more.
     (InvalidError, 422),
     (LimitError, 429),
+    (UnansweredError, 503),
     (TransientError, 503),
     (UnavailableError, 503),
     (RemoteProtocolError, 502),
@@ -92,13 +94,15 @@ def problem_of(error: NovaCronError) -> Problem:
         headers.append((b"upgrade", b"websocket"))
     elif isinstance(error, StreamInvalidError):
         headers.append((b"sec-websocket-version", b"13"))  # RFC 6455, 4.4
-    elif status == 503:
+    elif status == 503 and not isinstance(error, UnansweredError):
         headers.append((b"retry-after", b"%d" % RETRY_AFTER))
     members: dict[str, Any] = {
         "code": error.code,
         "remedy": error.remedy or None,
         "key": error.key or None,
     }
+    if isinstance(error, UnansweredError):
+        members["outcome"] = "unknown"
     if isinstance(error, InvalidRequestError):
         members["errors"] = [
             {"where": where, "message": message} for where, message in error.errors

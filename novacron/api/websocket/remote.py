@@ -12,7 +12,6 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.websocket import MOST, StreamLostError
-from novacron.vm.errors import VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron.api.websocket.streams import Upload
@@ -117,13 +116,14 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
 
     Raises NovaCronError: as the stream would here.
     """
-    from novacron.orchestration.hosts.forwarder import error_of
+    from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_of
 
     frames = Frames(remote)
     failure: NovaCronError | None = None
+    uploaded = False
 
     async def up() -> None:
-        nonlocal failure
+        nonlocal failure, uploaded
         try:
             while (message := await stream.receive()) is not None:
                 if isinstance(message, bytes):
@@ -132,6 +132,7 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
                 await frames.send(TEXT, message.encode())
                 if not hasattr(stream, "send"):
                     # An upload says nothing after its end.
+                    uploaded = True
                     return
             await frames.send(END)
         except NovaCronError as exc:
@@ -156,6 +157,12 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
                     break
         except NovaCronError as exc:
             failure = failure or exc
+            if uploaded:
+                failure = PeerUnansweredError(
+                    "the node that got the upload did not answer",
+                    why=str(exc),
+                    remedy="it may have imported the file; check with `novacron task list --all`",
+                )
         nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure
@@ -173,8 +180,8 @@ def told_of(error: NovaCronError, status: int) -> JsonObject:
     }
 
 
-def _lost(exc: Exception) -> VmUnresponsiveError:
-    return VmUnresponsiveError(
+def _lost(exc: Exception) -> StreamLostError:
+    return StreamLostError(
         "lost the stream to the node that has the machine",
         why=str(exc) or "the other end closed it",
         remedy="`novacron nodes` says who sees that node",

@@ -136,7 +136,12 @@ class Streams(Group):
         guest = await machines.port(request.vm, request.port)
         async with guest:
             await stream.accept()
-            await _relay(stream, guest)
+            if not await _relay(stream, guest):
+                raise GuestAwayError(
+                    f"the connection to port {request.port} was cut short",
+                    why="the guest reset it, or closed it before it had taken all input",
+                    remedy="look at the program that listens there",
+                )
 
     async def upload_image(
         self, caller: Caller, request: requests.SendImage, stream: WebSocket | Upload
@@ -369,24 +374,35 @@ def _is_end(message: str) -> bool:
     return isinstance(content, dict) and content.get("end") is True
 
 
-async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> None:
-    """Bytes both ways, until the guest has ended its side or the client has closed."""
+async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
+    """Bytes both ways, until the guest has ended its side or the client has closed. False where the
+    guest broke off, so that bytes may be lost."""
+    undelivered = reset = False
+
+    async def up() -> None:
+        nonlocal undelivered
+        while (message := await stream.receive()) is not None:
+            if isinstance(message, bytes):
+                undelivered = True
+                try:
+                    await guest.send_all(message)
+                except trio.BrokenResourceError:
+                    return  # What the guest sent before still goes to the client.
+                undelivered = False
+            elif _is_end(message) and isinstance(guest, trio.abc.HalfCloseableStream):
+                with suppress(trio.BrokenResourceError):
+                    await guest.send_eof()
+        nursery.cancel_scope.cancel()
+
     async with trio.open_nursery() as nursery:
-
-        async def up() -> None:
-            with suppress(trio.BrokenResourceError):
-                while (message := await stream.receive()) is not None:
-                    if isinstance(message, bytes):
-                        await guest.send_all(message)
-                    elif _is_end(message) and isinstance(guest, trio.abc.HalfCloseableStream):
-                        await guest.send_eof()
-            nursery.cancel_scope.cancel()
-
         nursery.start_soon(up)
-        with suppress(trio.BrokenResourceError):
+        try:
             while data := await guest.receive_some(65536):
                 await stream.send(bytes(data))
+        except trio.BrokenResourceError:
+            reset = True
         nursery.cancel_scope.cancel()
+    return not (undelivered or reset)
 
 
 def _log_of(request: requests.OpenConsole) -> requests.ReadLog:

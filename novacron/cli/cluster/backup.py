@@ -7,12 +7,15 @@ import base64
 import os
 import sys
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from novacron import rights
 from novacron.cli.actions import add_node_action
-from novacron.cli.client import NodeClient, client_for
+from novacron.cli.client import NodeAnswerError, NodeClient, client_for
+from novacron.cli.cluster_wide import warn
+from novacron.cli.follower import Follower
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.durable import write_durably
@@ -57,14 +60,21 @@ def backup(args: argparse.Namespace) -> int:
         if os.path.lexists(path) and not (args.force and path.is_file()):
             remedy = "name another file" + ("" if args.force else ", or add --force")
             raise ArgumentError(f"cannot write {path}", why="it exists already", remedy=remedy)
-    client, data = client_for(args), bytearray()
-    request: dict[str, Any] = {}
+    follower, data = Follower(args, warn), bytearray()
+    part = follower.client.post("cluster/backup", {})
     while True:
-        part = client.post("cluster/backup", request)
         data += base64.b64decode(part["data"])
-        if len(data) >= part["size_bytes"] or not part["data"]:
+        if len(data) >= part["size_bytes"]:
             break
+        if not part["data"]:
+            raise NodeAnswerError(
+                "the backup is incomplete",
+                why=f"the node sent {len(data)} of {part['size_bytes']} bytes",
+                remedy="try again",
+            )
+        # Asking for a part changes nothing.
         request = {"id": part["id"], "offset": len(data)}
+        part = follower.patiently(partial(_part, follower, request))
     try:
         with rights.writing(path):
             write_durably(path, bytes(data))
@@ -73,6 +83,10 @@ def backup(args: argparse.Namespace) -> int:
     summary = {"file": str(path), "size_bytes": len(data), "records": part["records"]}
     print(as_json(summary) if args.json else f"Saved {part['records']} records to {path}.")
     return 0
+
+
+def _part(follower: Follower, request: Mapping[str, Any]) -> Any:
+    return follower.client.post("cluster/backup", request)
 
 
 def restore(args: argparse.Namespace) -> int:

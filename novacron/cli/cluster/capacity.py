@@ -205,10 +205,7 @@ def _moved(names: Sequence[str]) -> str:
 
 def undrain_node(args: argparse.Namespace) -> int:
     def said(task: Task) -> str:
-        stayed = task["result"]["stayed"]
-        return f"machines may come to {_name(args)}" + "".join(
-            f"\nelsewhere: {cell(one)}" for one in stayed
-        )
+        return f"machines may come to {_name(args)}"
 
     with Work(args) as work:
         return work.carry_out([lambda client: client.post(_at(args, "node/undrain"), None)], said)

@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from novacron.cli.actions import add_asking_options, add_node_action
-from novacron.cli.client import NodeLacksError, NodeUnreachableError, client_for
+from novacron.cli.client import NodeLacksError, client_for
+from novacron.cli.client_errors import NodeBusyError
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
@@ -48,7 +49,7 @@ def show_nodes(args: argparse.Namespace) -> int:
 def _read(get: Callable[[str], Any]) -> Any:
     try:
         return get("cluster/nodes")
-    except (NodeLacksError, NodeUnreachableError):
+    except (NodeLacksError, NodeBusyError):
         # Its release is older than this command, or it runs without machines.
         return get("nodes")
 

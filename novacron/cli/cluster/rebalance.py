@@ -29,6 +29,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron rebalance", "make them"),
             ("novacron rebalance --even", "after a new node has come: spread all machines"),
         ],
+        {"1": "a migration failed, or its outcome is unknown"},
     )
     parser.add_argument(
         "--even", action="store_true", help="spread machines evenly, also where no node is too full"
@@ -76,4 +77,7 @@ def _refused(refused: Sequence[str]) -> str:
 def _done(task: Task) -> str:
     result = task["result"]
     moves = [f"{cell(move['vm'])} is on {cell(move['to_node'])}" for move in result["moves"]]
-    return ("\n".join(moves) or "there was nothing to move") + _refused(result["refused"])
+    nothing = "no VM was moved" if result["refused"] else "there was nothing to move"
+    # Those that failed follow as an error.
+    refused = [one for one in result["refused"] if one not in result.get("failed", ())]
+    return ("\n".join(moves) or nothing) + _refused(refused)

@@ -10,12 +10,17 @@ from typing import Any
 
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.client import client_for
+from novacron.cli.client_errors import (
+    NodeBusyError,
+    NodeDeniedError,
+    NodeLacksError,
+    NodeRefusedError,
+)
 from novacron.cli.cluster import backup, setup
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import seconds
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.errors import NovaCronError
 
 _VM_FIELDS = ("id", "name", "node", "state", "why", "on_node_loss", "exposed", "replica")
 
@@ -84,7 +89,7 @@ def status(args: argparse.Namespace) -> int:
     client = client_for(args)
     answer = client.get("cluster")
     # The state is shown all the same to a caller who may not read machines, or where that fails.
-    with contextlib.suppress(NovaCronError):
+    with contextlib.suppress(NodeBusyError, NodeDeniedError, NodeLacksError, NodeRefusedError):
         listed = client.get("cluster/vms")
         answer["vms"] = [
             {name: vm.get(name) for name in _VM_FIELDS}

@@ -14,6 +14,11 @@ from novacron import rights
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.admin.staging import Staging, refuse_existing
 from novacron.cli.client import add_node_options
+from novacron.cli.client_errors import (
+    NodeNotRunningError,
+    NodeUnreachableError,
+    OutcomeUnknownError,
+)
 from novacron.cli.dwcp.transfer_arguments import (
     codec,
     local_path,
@@ -285,6 +290,12 @@ def _run_on(
     except KeyboardInterrupt:
         screen.close()
         return _cancel(follower, view["id"])
+    except (NodeUnreachableError, NodeNotRunningError) as error:
+        raise OutcomeUnknownError(
+            f"lost track of transfer {view['id']}, which may still be under way",
+            why=f"{error.what}: {error.why}",
+            remedy=f"once the node is back, `novacron transfers watch {view['id']}` shows how it ends",
+        ) from error
     screen.close()
     if when_done is not None and view["state"] == "done":
         when_done()

@@ -76,7 +76,11 @@ def show_events(args: argparse.Namespace) -> int:
         return _show_cluster_events(args, filters)
     query = {"after": args.after} | {name: value for name, value in filters.items() if value}
     follower = Follower(args, warn)
-    answer = follower.client.get(f"events?{urlencode(query)}", "list the events")
+
+    def read() -> Any:
+        return follower.client.get(f"events?{urlencode(query)}", "list the events")
+
+    answer = follower.first(read) if args.follow else read()
     if not args.json:
         print(_LINE.format(*_HEADS))
     while True:
@@ -92,12 +96,16 @@ def show_events(args: argparse.Namespace) -> int:
         sys.stdout.flush()
         time.sleep(POLL)
         query |= {"after": answer["next"], "wait": HOLD}
-        answer = follower.get(f"events?{urlencode(query)}")
+        answer = follower.patiently(read)
 
 
 def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int:
     follower = Follower(args, warn)
-    answer = read_cluster(follower.client, "events", query)
+
+    def read() -> Any:
+        return read_cluster(follower.client, "events", query)
+
+    answer = follower.first(read) if args.follow else read()
     if not args.json:
         print(f"{'NODE':<16}  {_LINE.format(*_HEADS)}")
     missing: dict[str, str] = {}
@@ -119,7 +127,7 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
             sys.stdout.flush()
             time.sleep(POLL)
         query.update(cursor=answer["cursor"], wait=HOLD if args.follow else 0)
-        answer = follower.patiently(lambda: read_cluster(follower.client, "events", query))
+        answer = follower.patiently(read)
 
 
 def _line(event: Mapping[str, Any]) -> str:

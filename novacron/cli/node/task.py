@@ -20,7 +20,17 @@ from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import seconds
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import ENDED, FAILED, SHORT_ID, Task, Work, failure, title, words
+from novacron.cli.task_progress import (
+    ENDED,
+    FAILED,
+    SHORT_ID,
+    Task,
+    Work,
+    failure,
+    succeeded,
+    title,
+    words,
+)
 from novacron.cli.times import clock
 from novacron.errors import ApiError
 
@@ -61,7 +71,10 @@ def register(subparsers: Subparsers) -> None:
         "watch tasks until they end",
         "Show how far tasks are until they have ended. Ctrl-C stops the watching, not the tasks.",
         [("novacron task watch", "all that are under way")],
-        {"0": "all of them are done", "1": "one failed or was cancelled"},
+        {
+            "0": "all of them are done",
+            "1": "one failed or was cancelled, or a node could not be asked",
+        },
     )
     watch.add_argument("ids", nargs="*", metavar="TASK", help="which (default: all under way)")
     add_quiet_option(watch)
@@ -129,16 +142,20 @@ def _row(task: Mapping[str, Any]) -> list[Any]:
 def watch_tasks(args: argparse.Namespace) -> int:
     args.no_wait = False
     with Work(args) as work:
+        answer: Any = {}
         if args.ids:
-            tasks: list[Task] = [work.client.get(f"tasks/{_id(id)}", "") for id in args.ids]
+            tasks: list[Task] = work.follower.first(
+                lambda: [work.client.get(f"tasks/{_id(id)}", "") for id in args.ids]
+            )
         else:
-            answer = _read(work.client, "active")
+            answer = work.follower.first(lambda: _read(work.client, "active"))
             warn_of_missing(answer, "tasks")
             tasks = [*answer["tasks"], *answer.get("elsewhere", [])]
             if not tasks and not (args.json or args.quiet):
                 print("no tasks under way")
         tasks = [work.end_of(task) for task in tasks]
-    return _print_ended(args, tasks)
+    status = _print_ended(args, tasks)
+    return FAILED if answer.get("missing_nodes") else status
 
 
 def cancel_tasks(args: argparse.Namespace) -> int:
@@ -161,11 +178,11 @@ def _print_ended(args: argparse.Namespace, tasks: list[Task]) -> int:
     if args.json:
         print(as_json({"tasks": tasks}))
     for task in tasks if not args.json else ():
-        if task["state"] == "failed":
+        if task["state"] != "cancelled" and not succeeded(task):
             print_error(failure(task))
         elif not args.quiet:
             print(f"{title(task)} is {task['state']}")
-    return FAILED if any(task["state"] != "done" for task in tasks) else 0
+    return 0 if all(map(succeeded, tasks)) else FAILED
 
 
 def _id(text: str) -> str:

@@ -137,7 +137,7 @@ def import_image(args: argparse.Namespace) -> int:
 
 
 def _imported(work: Work, task: Task) -> str:
-    image = work.client.get(f"images/{part(task['subject'])}", "")
+    image = work.follower.get(f"images/{part(task['subject'])}", "")
     shown = cell(image["name"])
     use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
     return (

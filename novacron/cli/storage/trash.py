@@ -18,7 +18,7 @@ from novacron.cli.cluster_wide import missing_notes, warn_of_missing
 from novacron.cli.output.progress import size
 from novacron.cli.output.tables import cell, print_answer, table
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import SHORT_ID, Start, Task, Work, with_notes
+from novacron.cli.task_progress import FAILED, SHORT_ID, Start, Task, Work, with_notes
 from novacron.cli.times import clock
 from novacron.cli.vm.arguments import name
 
@@ -130,15 +130,17 @@ def purge_entries(args: argparse.Namespace) -> int:
         return lambda client: client.delete(f"trash/{part(entry)}")
 
     with Work(args) as work:
-        ids = args.entries
+        ids, missing = args.entries, False
         if not ids:
             answer = _read(work.client, args)
             warn_of_missing(answer, "trash entries")
             ids = [one["id"] for one in answer["entries"]]
+            missing = bool(answer.get("missing_nodes"))
         if not ids and not args.json and not args.quiet:
             print("no entries")
-        return work.carry_out(
+        status = work.carry_out(
             [purge(entry) for entry in ids],
             lambda task: with_notes(f"purged an entry of {cell(task['subject'])}", task),
             several=True,
         )
+    return status or (FAILED if missing else 0)

@@ -109,10 +109,24 @@ def image_for(work: Work, text: str, kind: str) -> str:
     return name
 
 
+def _read(file: BufferedReader, count: int, name: str) -> bytes:
+    try:
+        return file.read(count)
+    except OSError as exc:
+        raise ArgumentError(f"cannot read {name}", why=exc.strerror or str(exc)) from exc
+
+
 def _blocks(file: BufferedReader, length: int, name: str, advance: Advance) -> Iterator[bytes]:
     """The content of *file*, with a progress bar."""
     began, sent = time.monotonic(), 0
-    while block := file.read(min(BLOCK, length - sent)):
+    while block := _read(file, min(BLOCK, length - sent), name):
+        # Before the last block: without it the node discards the upload.
+        if sent + len(block) == length and _read(file, 1, name):
+            raise ArgumentError(
+                f"cannot send {name}",
+                why="it became longer meanwhile",
+                remedy="try again once nothing writes to it",
+            )
         yield block
         sent += len(block)
         speed = sent / max(0.001, time.monotonic() - began)

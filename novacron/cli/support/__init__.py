@@ -35,7 +35,7 @@ def register(subparsers: Subparsers) -> None:
         examples,
         {
             "0": "it is written, also if parts are missing",
-            "1": "nothing of a node was found, or the file cannot be written",
+            "1": "nothing of a node was found, it went away midway, or the file cannot be written",
         },
     )
     parser.add_argument(
@@ -59,11 +59,12 @@ def make_bundle(args: argparse.Namespace) -> int:
     with rights.writing(path):
         bundle.write(path, name)
         size_bytes = path.stat().st_size
+    status = 1 if bundle.cut_short else 0
     if args.json:
         print(as_json({"file": str(path), **bundle.manifest()}))
-        return 0
+        return status
     print(f"{cell(path)}: {len(bundle.files)} files, {readable(size_bytes)}")
     for part, why in bundle.missing.items():
         print(f"  without {cell(part)}: {cell(why)}")
     print("Secrets are taken out; names and addresses are not. Look into it before you pass it on.")
-    return 0
+    return status

@@ -16,6 +16,7 @@ from typing import Any
 
 from novacron import __version__
 from novacron.cli.client import client_for
+from novacron.cli.client_errors import NodeBusyError, NodeUnreachableError
 from novacron.cli.context_file import LOCAL, chosen
 from novacron.cli.support.scrubbing import scrub, scrub_file, scrub_lines
 from novacron.config.errors import ConfigInvalidError
@@ -72,6 +73,8 @@ class Bundle:
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
         self.missing: dict[str, str] = {}
+        self.cut_short = False
+        """Whether the node went away after it had begun to answer."""
 
     def add(self, name: str, content: Any) -> None:
         self.files[name] = json.dumps(scrub(content), indent=2) + "\n"
@@ -165,6 +168,8 @@ def _ask(bundle: Bundle, args: argparse.Namespace) -> None:
             bundle.add(name, client.get(path))
         except ApiError as exc:
             bundle.lacks(name, exc)
+            if isinstance(exc, NodeUnreachableError) and not isinstance(exc, NodeBusyError):
+                bundle.cut_short = True
 
 
 def _read(bundle: Bundle, args: argparse.Namespace) -> None:

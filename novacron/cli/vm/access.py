@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import shlex
 import shutil
@@ -15,10 +16,11 @@ from typing import Any
 
 from novacron import rights
 from novacron.cli.actions import add_node_action, part
-from novacron.cli.client import CHANGE_DEADLINE, NodeClient, client_for
+from novacron.cli.client import CHANGE_DEADLINE, NodeClient, NodeLacksError, client_for
 from novacron.cli.context_file import LOCAL
 from novacron.cli.follower import Follower
 from novacron.cli.output.failure import print_error
+from novacron.cli.output.raw import check_output_is_open, write_fully
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers, duration
 from novacron.cli.streams import StreamBrokenError, run
@@ -100,7 +102,7 @@ def register(actions: Subparsers) -> None:
         connect_port,
         "connect to a port of a virtual machine",
         "Connect standard input and output to a TCP port of a guest. Programs that take a proxy\n"
-        "command reach the guest so.",
+        "command reach the guest so. It fails unless the guest ends the connection, with no input left.",
         [
             ("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | novacron vm port web 80", "ask its web server"),
             ("rsync -e 'novacron vm ssh' FILE web:", "files by rsync"),
@@ -123,7 +125,7 @@ def register(actions: Subparsers) -> None:
         {
             "0": "that of the command, or:",
             "1": "",
-            str(_NOT_RUN): "it was not run, or did not end in time; standard error says why",
+            str(_NOT_RUN): "it was not run, or its end is unknown; standard error says why",
         },
     )
     execute.add_argument(
@@ -153,36 +155,50 @@ def _port(text: str) -> int:
     return int(text)
 
 
+def _say(text: str) -> None:
+    print(f"novacron: {cell(text)}", file=sys.stderr)
+
+
 def open_console(args: argparse.Namespace) -> int:
-    follower = Follower(args, lambda text: print(f"novacron: {cell(text)}", file=sys.stderr))
-    client = follower.client
+    follower = Follower(args, _say)
     if args.log:
-        answer = client.get(f"vms/{part(args.name)}/log?bytes={_LOG}", "")
+        answer = follower.client.get(f"vms/{part(args.name)}/log?bytes={_LOG}", "")
         if args.json:
             print(as_json(answer))
         else:
             _print_log(answer["text"])
         return 0
-    vm = client.get(f"vms/{part(args.name)}", "")
+    vm = follower.first(lambda: follower.client.get(f"vms/{part(args.name)}", ""))
     from novacron.cli.vm.console import show_console
 
     name, path, person = cell(vm["name"]), f"vms/{part(vm['id'])}", sys.stdin.isatty()
-    while True:
-        status: int | None = None
+
+    def session() -> int | None:
+        return run(show_console, follower.client, f"{path}/console", name)
+
+    def state() -> Any:
         try:
-            status = run(show_console, follower.client, f"{path}/console", name)
-        except StreamBrokenError:
-            if not person:
-                raise
-        if status is not None:
-            return status
-        if person:
-            # The machine has ended, or the node alone. The node knows it a moment later.
-            time.sleep(_MOMENT)
-            if follower.get(path)["state"] in ("running", "paused", "unresponsive"):
-                continue
+            return follower.get(path)
+        except NodeLacksError:
+            return {"state": "deleted"}
+
+    # A script cannot know which of its input arrived before a cut, nor what output it missed.
+    while (status := follower.reopening(session, math.inf if person else 0)) is None:
+        # QEMU has ended. The node knows why a moment later.
+        time.sleep(_MOMENT)
+        now = state()
+        runs = now["state"] in ("running", "paused", "unresponsive")
+        if runs and person:
+            continue
+        if now["state"] == "unknown" or (runs and now.get("node") != vm.get("node")):
+            raise StreamBrokenError(
+                f"lost the console of {name}",
+                why="the VM has migrated" if runs else "the VM's node does not answer",
+                remedy=f"`novacron vm console {name} --log` shows its last output",
+            )
         print(f"novacron: the console of {name} was closed; it may have stopped", file=sys.stderr)
         return 0
+    return status
 
 
 def _print_log(text: str) -> None:
@@ -240,8 +256,11 @@ def open_screen(args: argparse.Namespace) -> int:
 def connect_port(args: argparse.Namespace) -> int:
     from novacron.cli.vm.relays import relay_standard
 
-    path = f"vms/{part(args.name)}/port/{args.port}"
-    run(relay_standard, client_for(args), path, f"port {args.port} of {cell(args.name)}")
+    check_output_is_open()
+    path, what = f"vms/{part(args.name)}/port/{args.port}", f"port {args.port} of {cell(args.name)}"
+    follower = Follower(args, _say)
+    # A TCP connection cannot be resumed: only its opening is waited for.
+    follower.reopening(lambda: run(relay_standard, follower.client, path, what), 0)
     return 0
 
 
@@ -382,7 +401,7 @@ def run_command(args: argparse.Namespace) -> int:
         print(as_json(answer))
     else:
         for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr)):
-            stream.buffer.write(b64decode(answer[name]))
+            write_fully(stream.buffer, b64decode(answer[name]))
             stream.flush()
     if answer["truncated"]:
         # Only a node of an earlier release returns part of an output.

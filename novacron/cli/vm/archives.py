@@ -14,12 +14,16 @@ from typing import Any, BinaryIO
 from novacron import rights
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
 from novacron.cli.output.progress import size
+from novacron.cli.output.raw import check_output_is_open, write_fully
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.streams import StreamBrokenError, open_stream, run
 from novacron.cli.task_progress import Work
 from novacron.cli.vm.arguments import name
+
+_MOST_RESTARTS = 3
+"""Times that an export to a file begins again after a cut."""
 
 
 def register(actions: Subparsers) -> None:
@@ -56,33 +60,54 @@ def register(actions: Subparsers) -> None:
 def export_vm(args: argparse.Namespace) -> int:
     args.no_wait = False
     with Work(args) as work:
-        vm = work.client.get(f"vms/{part(args.name)}", "")
+        vm = work.follower.first(lambda: work.client.get(f"vms/{part(args.name)}", ""))
         if args.file == "-":
-            length, digest = run(_export, work, vm, sys.stdout.buffer)
+            check_output_is_open()
+            # What was written cannot be taken back, so a cut ends it.
+            work.follower.reopening(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
             return 0
         path = _target(args, vm)
-        # Beside its place, so that it gets there in one step; gone if anything goes wrong.
-        with (
-            rights.writing(path),
-            tempfile.NamedTemporaryFile(
-                dir=path.parent, prefix=f".{path.name}.", suffix=".part", delete=False
-            ) as file,
-        ):
-            part_path = Path(file.name)
-            try:
-                length, digest = run(_export, work, vm, file)
-                file.flush()
-                os.fsync(file.fileno())
-                part_path.chmod(0o600)
-                part_path.replace(path)
-            except BaseException:
-                part_path.unlink(missing_ok=True)
-                raise
+        try:
+            length, digest = _export_to_file(work, vm, path)
+        except OSError as exc:
+            raise ArgumentError(
+                f"cannot write {path}",
+                why=exc.strerror or str(exc),
+                remedy="free some space there, or name another file",
+            ) from exc
     if args.json:
         print(as_json({"file": str(path), "size_bytes": length, "sha256": digest}))
     elif not args.quiet:
         print(f"{cell(vm['name'])} is in {path}, {size(length)}")
     return 0
+
+
+def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
+    # Beside its place, so that it gets there in one step; gone if anything goes wrong.
+    with (
+        rights.writing(path),
+        tempfile.NamedTemporaryFile(
+            dir=path.parent, prefix=f".{path.name}.", suffix=".part", delete=False
+        ) as file,
+    ):
+
+        def from_the_start() -> tuple[int, str]:
+            # The disks change meanwhile: no second export continues the first.
+            file.seek(0)
+            file.truncate()
+            return run(_export, work, vm, file)
+
+        part_path = Path(file.name)
+        try:
+            written = work.follower.reopening(from_the_start, _MOST_RESTARTS)
+            file.flush()
+            os.fsync(file.fileno())
+            part_path.chmod(0o600)
+            part_path.replace(path)
+        except BaseException:
+            part_path.unlink(missing_ok=True)
+            raise
+    return written
 
 
 def _target(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
@@ -114,7 +139,7 @@ async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[in
             message = await stream.receive()
             if isinstance(message, bytes):
                 found.update(message)
-                await trio.to_thread.run_sync(file.write, message)
+                await trio.to_thread.run_sync(write_fully, file, message)
                 length += len(message)
                 work.advance.show(f"exporting {name}: {size(length)}")
             elif message is None or "end" in message:

@@ -54,7 +54,6 @@ async def show_console(client: NodeClient, path: str, name: str) -> int | None:
 
                     nursery.start_soon(pass_on)
                     nursery.start_soon(obey)
-                    nursery.start_soon(stream.keep_alive)
                     while (shown := await stream.receive()) is not None:
                         if isinstance(shown, bytes):
                             modes.follow(shown)

@@ -241,10 +241,10 @@ def _created(work: Work, task: Task) -> str:
     """The summary of a new machine: where it is, and how to get in."""
     # By its id where that is known: a node that was cut off may have a VM of the same name.
     created = (task.get("result") or {}).get("vm") or {}
-    vm = work.client.get(f"vms/{part(created.get('id') or task['subject'])}", "")
+    vm = work.follower.get(f"vms/{part(created.get('id') or task['subject'])}", "")
     shown = cell(vm["name"])
     # A node of an older release does not say where.
-    several = vm.get("node") and (work.client.node or len(work.client.get("nodes")["nodes"]) > 1)
+    several = vm.get("node") and (work.client.node or len(work.follower.get("nodes")["nodes"]) > 1)
     place = f" on {cell(vm['node'])}" if several else ""
     if vm["state"] == "stopped":
         return f"{shown} is created{place}; `novacron vm start {shown}` starts it"

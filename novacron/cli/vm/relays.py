@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
 
 from novacron.cli.client import NodeClient
 from novacron.cli.output.failure import print_error
-from novacron.cli.standard_streams import read_input, write_output
-from novacron.cli.streams import READ, Stream, open_stream
+from novacron.cli.standard_streams import has_input, read_input, write_output
+from novacron.cli.streams import READ, Stream, StreamBrokenError, open_stream
 from novacron.errors import ApiError
 
 INPUT, OUTPUT = 0, 1
@@ -19,18 +20,33 @@ INPUT, OUTPUT = 0, 1
 
 async def relay_standard(client: NodeClient, path: str, what: str) -> None:
     """Standard input to the stream at *path*, and what comes back to standard output, until the other
-    side has ended."""
-    async with open_stream(client, path, what) as stream, trio.open_nursery() as nursery:
+    side has ended.
 
-        async def pass_on() -> None:
+    Raises:
+      StreamBrokenError: it was cut short, or ended while there was input left to send.
+    """
+    unsent = False
+
+    async def pass_on(stream: Stream) -> None:
+        nonlocal unsent
+        # The receiving side reports a broken stream, after it has written all that did arrive.
+        with suppress(StreamBrokenError):
             while data := await read_input(INPUT):
+                unsent = True
                 await stream.send(data)
+                unsent = False
             await stream.tell(end=True)
 
-        nursery.start_soon(pass_on)
-        nursery.start_soon(stream.keep_alive)
+    async with open_stream(client, path, what) as stream, trio.open_nursery() as nursery:
+        nursery.start_soon(pass_on, stream)
         await _copy_to(stream, partial(write_output, OUTPUT))
         nursery.cancel_scope.cancel()
+    if unsent or has_input(INPUT):
+        raise StreamBrokenError(
+            f"not all input was sent to {what}",
+            why="the guest closed the connection first",
+            remedy="look at the program that listens there",
+        )
 
 
 async def _copy_to(stream: Stream, write: Callable[[bytes], Awaitable[None]]) -> None:

@@ -25,6 +25,7 @@ from novacron.errors import (
     NovaCronError,
     RemoteProtocolError,
     TransientError,
+    UnansweredError,
 )
 from novacron.orchestration.hosts.calls import (
     CALL,
@@ -73,6 +74,10 @@ _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
     502: RemoteProtocolError,
     503: TransientError,
 }
+
+
+class PeerUnansweredError(VmUnresponsiveError, UnansweredError):
+    """Another node got a call, or may have, and did not answer."""
 
 
 class Forwarder:
@@ -140,7 +145,7 @@ class Forwarder:
           lasts: Seconds that it may take beyond what any may.
 
         Raises:
-          VmUnresponsiveError: no answer. It may have been done.
+          PeerUnansweredError: no answer. It may have been done.
           NovaCronError: as it would here.
         """
         limiter = self._turns.setdefault(node.id, trio.CapacityLimiter(AT_ONCE))
@@ -225,7 +230,7 @@ class Forwarder:
                 remedy="upgrade it, or ask it itself: run the command there, or with --address",
             ) from exc
         except NetworkError as exc:
-            raise VmUnresponsiveError(
+            raise PeerUnansweredError(
                 f"{node.name} did not answer",
                 why=str(exc),
                 remedy="it may have done what it was asked for; `novacron nodes` says who sees it",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -15,6 +16,7 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.hosts.calls import ROOM, Room
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.hosts.restarts import read_patiently
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.migration.timetable import Timetable, far_nodes
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
@@ -318,7 +320,9 @@ class Drains:
                 while answer.left:
                     context.progress(f"{node.name} sends {', '.join(answer.left[:5])}")
                     await trio.sleep(1)
-                    answer = await RETURN.call(self._peers, node.id, ReturnRequest(look=True))
+                    answer = await read_patiently(
+                        partial(RETURN.call, self._peers, node.id, ReturnRequest(look=True))
+                    )
                 stayed += answer.stayed
             except NovaCronError as exc:
                 stayed.append(f"{node.name}: {exc}")

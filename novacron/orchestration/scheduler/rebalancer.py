@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError
+from novacron.errors import NovaCronError, UnansweredError
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
+from novacron.orchestration.hosts.restarts import read_patiently
 from novacron.orchestration.hosts.vm_list import RUNNING_STATES
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Node
@@ -29,7 +31,7 @@ from novacron.orchestration.vms.service import Machines
 from novacron.placement.balance import Placed, Step, apply, best_step
 from novacron.record import Record
 from novacron.security import Principal, Role
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
@@ -154,6 +156,7 @@ class Rebalancer:
         wanted, principal = arguments.wanted, Principal(*arguments.principal)
         refused: dict[tuple[str, str], str] = {}
         moved: dict[str, JsonObject] = {}
+        failed: dict[str, str] = {}
         while True:
             context.progress("looking at the nodes")
             scene = await self._look(wanted)
@@ -165,10 +168,12 @@ class Rebalancer:
                 break
             context.progress(f"moving {move.name} from {move.source.name} to {move.target.name}")
             if why := await self._move(move, context, principal):
-                refused[move.name, move.target.id] = why
+                refused[move.name, move.target.id] = failed[move.vm] = why
             else:
                 moved[move.vm] = move.shown()
-        await context.commit(result={"moves": list(moved.values()), "refused": _told(refused)})
+                failed.pop(move.vm, None)
+        result = {"moves": list(moved.values()), "refused": _told(refused)}
+        await context.commit(result=result | {"failed": list(failed.values())})
 
     # --- What to move ----------------------------------------------------------------------------
 
@@ -231,7 +236,10 @@ class Rebalancer:
     # --- Moving ----------------------------------------------------------------------------------
 
     async def _move(self, move: _Move, context: TaskContext, principal: Principal) -> str:
-        """Why the machine stayed; empty where it has moved."""
+        """Why the VM stayed; empty where it has migrated.
+
+        Raises VmUnresponsiveError: its node does not say. Going on could migrate it a second time.
+        """
         wanted = MigrateVm(vm=move.vm, to=move.target.id)
         here = move.source.id == self._neighbours.own.id
         try:
@@ -246,6 +254,12 @@ class Rebalancer:
                 with trio.CancelScope(shield=True), contextlib.suppress(NovaCronError):
                     await self._cancel(None if here else move.source, task["id"], principal)
                 raise
+        except UnansweredError as exc:
+            raise VmUnresponsiveError(
+                f"the outcome of the migration of {move.name} to {move.target.name} is unknown",
+                why=f"{exc.what}: {exc.why}",
+                remedy=f"check with `novacron vm show {move.name}` before you rebalance again",
+            ) from exc
         except NovaCronError as exc:
             return f"{move.name} to {move.target.name}: {exc}"
         if task["state"] == "done":
@@ -260,7 +274,9 @@ class Rebalancer:
                 task = (await self._tasks.ended(task["id"])).view()
             else:
                 watch = WatchTask(task=task["id"], wait=WAIT, version=task["version"])
-                task = await self._forwarder.ask(node, "task.read", watch, principal, lasts=WAIT)
+                task = await read_patiently(
+                    partial(self._forwarder.ask, node, "task.read", watch, principal, lasts=WAIT)
+                )
         return task
 
     async def _cancel(self, node: Node | None, task: str, principal: Principal) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError
+from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
@@ -134,8 +134,8 @@ class Scheduler:
                 if node.id == self._neighbours.own.id:
                     return await self._create_here(wanted, caller)
                 return await self._forwarder.ask(node, "vm.create", wanted, principal)
-            except VmUnresponsiveError:
-                # It may be made there all the same.
+            except (VmUnresponsiveError, RemoteProtocolError):
+                # No answer, or an incident: it may be made there all the same.
                 raise
             except NovaCronError as exc:
                 refusal = refusal or exc

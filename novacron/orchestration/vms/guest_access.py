@@ -69,7 +69,7 @@ class GuestAccess:
             )
         return await connect(guest.directory / SCREEN)
 
-    async def port(self, reference: str, port: int) -> trio.SocketStream:
+    async def port(self, reference: str, port: int) -> trio.abc.HalfCloseableStream:
         """A TCP port of the guest."""
         _, guest = self._running(reference)
         return await guest.port(port)

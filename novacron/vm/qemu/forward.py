@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from typing import TYPE_CHECKING
 
 import trio
@@ -14,11 +15,52 @@ if TYPE_CHECKING:
 
 DEADLINE = 10.0
 LOOK = 0.05
+KEEPALIVE_SECONDS = 15
+"""Between two probes of an idle connection; the kernel gives up after nine."""
 
 _LINE = re.compile(r"TCP\[(\w+)\]\s+\d+\s+(\S+)\s+(\d+)\s+(\S+)\s+(\d+)")
 
 
-async def open_port(guest: Guest, port: int, addresses: list[str]) -> trio.SocketStream:
+class GuestConnection(trio.abc.HalfCloseableStream):
+    """A TCP connection to a guest, which tells the guest's end of it from the end of QEMU."""
+
+    def __init__(self, guest: Guest, stream: trio.SocketStream) -> None:
+        self._guest = guest
+        self._stream = stream
+        # A guest on a bridge that loses power closes nothing.
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """Raises VmUnresponsiveError: QEMU ended, as at a crash, a forced stop or a migration."""
+        if data := await self._stream.receive_some(max_bytes):
+            return data
+        try:
+            # An ending QEMU closes its sockets just as the guest would, but answers no more.
+            await self._guest.execute("query-status")
+        except VmUnresponsiveError as exc:
+            raise VmUnresponsiveError(
+                f"the connection to {self._guest.name} was cut short",
+                why="the VM stopped or migrated before the guest had closed it",
+                remedy=f"see where it runs with `novacron vm show {self._guest.name}`",
+            ) from exc
+        return b""
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self._stream.send_all(data)
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await self._stream.wait_send_all_might_not_block()
+
+    async def send_eof(self) -> None:
+        await self._stream.send_eof()
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
+
+
+async def open_port(guest: Guest, port: int, addresses: list[str]) -> GuestConnection:
     """A connection to *port* of *guest*: at one of *addresses*, or through QEMU's own network.
 
     Raises VmUnresponsiveError: nothing answers there.
@@ -26,12 +68,12 @@ async def open_port(guest: Guest, port: int, addresses: list[str]) -> trio.Socke
     for address in addresses:
         try:
             with trio.fail_after(DEADLINE):
-                return await trio.open_tcp_stream(address, port)
+                return GuestConnection(guest, await trio.open_tcp_stream(address, port))
         except (OSError, trio.TooSlowError):
             continue
     if addresses:
         raise _silent(guest, port)
-    return await _through_qemu(guest, port)
+    return GuestConnection(guest, await _through_qemu(guest, port))
 
 
 async def _through_qemu(guest: Guest, port: int) -> trio.SocketStream:

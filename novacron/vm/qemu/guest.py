@@ -367,7 +367,7 @@ class Guest:
         else:
             yield False
 
-    async def port(self, port: int) -> trio.SocketStream:
+    async def port(self, port: int) -> trio.abc.HalfCloseableStream:
         """A connection to a TCP port of the guest. Raises VmUnresponsiveError."""
         return await open_port(self, port, self.addresses)
 

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from novacron.api.errors import UnsupportedEncodingError
+from novacron.api.errors import DeadlineError, UnsupportedEncodingError
 from novacron.api.grpc.exchange import Exchange
 
 
@@ -24,3 +24,16 @@ async def test_an_unknown_compression_is_unimplemented_and_the_known_ones_are_na
     await exchange.finish(changes=False)
     headers = dict(sent[0]["headers"])
     assert (headers[b"grpc-status"], b"gzip" in headers[b"grpc-accept-encoding"]) == (b"12", True)
+
+
+@pytest.mark.parametrize(("changes", "pushback"), [(True, b"-1"), (False, None)])
+async def test_a_change_of_unknown_outcome_forbids_retries(changes, pushback):
+    sent = []
+
+    async def send(message):
+        sent.append(message)
+
+    exchange = Exchange(None, {"headers": [], "state": {"wanted": trio.CancelScope()}}, None, send)
+    exchange.fail(DeadlineError("the call took too long"))
+    await exchange.finish(changes=changes)
+    assert dict(sent[0]["headers"]).get(b"grpc-retry-pushback-ms") == pushback

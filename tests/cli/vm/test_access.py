@@ -34,8 +34,8 @@ def terminal(node: DataDirectory, rest: Answers) -> Iterator[Callable[..., Termi
     def echo(peer: Peer) -> None:
         peer.send(b"\x1b[?1049hlogin: ")
         while isinstance(keys := peer.receive(), bytes):
-            if keys == b"off\r":
-                peer.close()
+            if keys in (b"off\r", b"stop\r"):
+                peer.close(1000 if keys == b"off\r" else 1001)
                 return
             peer.send(keys.upper())
 
@@ -86,6 +86,10 @@ def test_a_console_is_opened_again_when_the_node_is_back(
     console.until(b"login: ")
     console.type(b"off\r")
     console.until(b"the node is back")
+    console.shown = b""
+    console.until(b"login: ")
+    console.type(b"stop\r")
+    console.until(b"lost the console of web")
     console.shown = b""
     console.until(b"login: ")
     console.type(b"\x1d")
