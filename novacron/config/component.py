@@ -7,6 +7,7 @@ import logging
 import os
 import stat
 from collections.abc import Iterable, Mapping, Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
@@ -86,7 +87,8 @@ def changes(old: LoadedConfiguration, new: LoadedConfiguration) -> list[Change]:
 
     found = []
     for key in keys.all_keys().values():
-        before, after = old.value(key.name), new.value(key.name)
+        value_in = attrgetter(key.name)
+        before, after = value_in(old.settings), value_in(new.settings)
         if before != after:
             found.append(Change(key.name, safe(key, before), safe(key, after), key.reloadable))
     return found

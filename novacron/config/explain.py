@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import operator
+from collections.abc import Mapping
+from functools import reduce
 from typing import Any
 
 from novacron.config import keys
@@ -83,6 +86,21 @@ def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
         reloadable=key.reloadable,
         environment=", ".join([variable, *short]),
     )
+
+
+def differing_values(loaded: LoadedConfiguration, running: Mapping[str, Any]) -> dict[str, Any]:
+    """The values of *running*, a node's :meth:`~LoadedConfiguration.as_dict`, that are not those of
+    *loaded*; by key, and safe to show."""
+    found = {}
+    for key in keys.all_keys().values():
+        try:
+            value = reduce(operator.getitem, key.path, running)
+        except KeyError:
+            continue  # The node is of another release.
+        # Both mean the same data directory, however they write it.
+        if key.name != "system.data_dir" and value != as_plain(loaded.value(key.name)):
+            found[key.name] = safe(key, value)
+    return found
 
 
 def redact(values: dict[str, Any]) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from typing import Any
 from novacron.config import keys
 from novacron.config.keys import Key
 from novacron.config.loaded import as_plain
+from novacron.config.named_files import ON_CHANGE
 from novacron.config.profiles import PROFILES
 from novacron.config.schema import Settings
 
@@ -115,6 +116,8 @@ def _row(key: Key) -> str:
         return text.replace("|", "\\|")
 
     reload = " Reloadable." if key.reloadable else ""
+    if on_change := ON_CHANGE.get(key.name):
+        reload += f" {on_change.capitalize()}."
     return (
         f"| `{key.name}` | `{cell(as_yaml(key.default))}` | {cell(key.accepted)} "
         f"| {cell(key.meaning)}{reload} |"

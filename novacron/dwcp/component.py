@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
@@ -13,6 +13,7 @@ import trio
 from novacron.component import (
     Criticality,
     DegradableComponent,
+    FileChange,
     Health,
     HealthDepth,
     HealthState,
@@ -28,6 +29,7 @@ from novacron.dwcp.amst.service import Amst
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.errors import DwcpUnavailableError
+from novacron.dwcp.hde.messages import MessageCodec
 from novacron.dwcp.link import Link
 from novacron.environment import Environment, Identity
 from novacron.environment.path import PathMeasure
@@ -54,6 +56,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.DEGRADED
     reloadable_keys: ClassVar[frozenset[str]] = frozenset({"dwcp.amst.limit_bps"})
+    file_keys: ClassVar[Sequence[str]] = ("dwcp.hde.dictionary",)
 
     def __init__(
         self,
@@ -76,6 +79,8 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         self._directory = directory
         self._node = node
         self._environment = environment
+        # Outlives a restoration, as the sessions do that have agreed on its dictionaries.
+        self._codec = MessageCodec(settings.hde.dictionary)
         self._sampler: PathSampler | None = None
         self._pba: Pba | None = None
         self._full: Amst | None = None
@@ -149,6 +154,8 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
                 "protocol version 3 cannot run", why=self._why, remedy=exc.remedy
             ) from exc
         self._full = service
+        # A reload may have come while the engine started.
+        service.limit(self._settings.amst.limit_bps)
         if self._fallback is not None:
             # The port is its until now; from here on nothing can fail that it would still serve for.
             await self._fallback.aclose()
@@ -172,8 +179,16 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
 
     async def reload(self, settings: DwcpSettings) -> None:
         self._settings = settings
-        if self._full is not None:
-            self._full.limit(settings.amst.limit_bps)
+        for service in (self._full, self._fallback):
+            if service is not None:
+                service.limit(settings.amst.limit_bps)
+
+    async def reread(self, key: str) -> FileChange:
+        """Peers have agreed on the dictionary for as long as their sessions last."""
+        changed = False
+        if self._codec.retrained:
+            changed = await trio.to_thread.run_sync(self._codec.retrained_has_changed)
+        return FileChange(need_restart=[key] if changed else [])
 
     async def health_check(self, depth: HealthDepth) -> Health:
         serving = self._full or self._fallback
@@ -197,7 +212,13 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
 
     def _service(self, fallback: str | None = None) -> Amst:
         return Amst(
-            self._security, self._network, self._settings, self.mode_of, self.path, fallback
+            self._security,
+            self._network,
+            self._settings,
+            self.mode_of,
+            self.path,
+            fallback,
+            self._codec,
         )
 
     async def _open(self, service: Amst, nursery: trio.Nursery) -> None:

@@ -106,6 +106,8 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._alerting: Alerting | None = None
         self._rule_set: RuleSet | None = None
         """The rules in force, also while the component is down. None: not read yet."""
+        self._edit_unreported = False
+        """A changed key had the files read, so :meth:`reread` will find nothing new in them."""
         self._reading_rules = trio.Lock()
         self._alerts_wanted = trio.Event()
         self._alerts_loaded = trio.Event()
@@ -144,29 +146,32 @@ class Monitoring(ReloadableComponent, ObservableComponent):
     async def reload(self, settings: MonitoringSettings) -> None:
         """Raises RulesRejectedError."""
         if settings.alerts.enabled and settings != self._settings:
-            await self._replace_rules(settings)
+            self._edit_unreported |= await self._replace_rules(settings)
         self._settings = settings
 
     async def reread(self, key: str) -> FileChange:
         """Raises RulesRejectedError."""
         alerts = self._settings.alerts
-        if alerts.enabled and alerts.rule_files and await self._replace_rules(self._settings):
-            return FileChange(applied=[key])
-        return FileChange()
+        edited, self._edit_unreported = self._edit_unreported, False
+        if alerts.enabled and alerts.rule_files:
+            edited |= await self._replace_rules(self._settings)
+        return FileChange(applied=[key] if edited else [])
 
     async def _replace_rules(self, settings: MonitoringSettings) -> bool:
-        """Put the rules of *settings* in force. Returns whether they are other ones."""
+        """Put the rules of *settings* in force. Returns whether the files were edited since the last time."""
         await trio.to_thread.run_sync(import_module, "novacron.monitoring.alerts.rereading")
         from novacron.monitoring.alerts.rereading import reread_rules
 
         async with self._reading_rules:
-            found, changed = await reread_rules(
+            found, edited = await reread_rules(
                 self._rule_set, self._settings.alerts, settings.alerts, self._node.started_at
             )
-            self._adopt_rules(found)
-            if changed and self._alerting is not None:
+            if self._alerting is not None and not (
+                self._rule_set and found.same_as(self._rule_set)
+            ):
                 await self._alerting.replace_rules(found)
-        return changed
+            self._adopt_rules(found)
+        return edited
 
     def _adopt_rules(self, found: RuleSet) -> None:
         known = self._rule_set.problems if self._rule_set else []
@@ -226,7 +231,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
                 await self._alerts_wanted.wait()
         await self._ready()
         if self._alerting is None:
-            found = self._rule_set or await trio.to_thread.run_sync(self._read_rules)
+            found = await trio.to_thread.run_sync(self._read_rules)
             async with self._reading_rules:
                 self._adopt_rules(self._rule_set or found)  # A reload may have read newer ones.
                 self._alerting = await trio.to_thread.run_sync(self._load_alerts)
@@ -236,7 +241,8 @@ class Monitoring(ReloadableComponent, ObservableComponent):
     def _read_rules(self) -> RuleSet:
         from novacron.monitoring.alerts.rules import load
 
-        return load(self._settings.alerts.rule_files, self._settings.alerts.ignore)
+        alerts = self._settings.alerts
+        return self._rule_set or load(alerts.rule_files, alerts.ignore)
 
     def _load_alerts(self) -> Alerting:
         from novacron.monitoring.alerts.service import Alerting

@@ -8,12 +8,13 @@ import ssl
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from string import punctuation
 from urllib.parse import quote
 
 import trio
 
-from novacron import __version__, outbound, proxies, text, urls
+from novacron import __version__, documents, outbound, proxies, text, urls
 from novacron.address import host_of
 from novacron.config.schema import URL
 from novacron.errors import MonitoringError, UnavailableError
@@ -116,6 +117,7 @@ class Endpoint:
         self._ca_certificate = ca_certificate
         self._path = path
         self._tls: ssl.SSLContext | None = None
+        self._ca_stamp: documents.Stamp | None = None
         self.name = re.split("[/?#]", url)[2] if url.startswith("http") else url
 
     async def post(self, body: bytes, content_type: str) -> None:
@@ -160,9 +162,7 @@ class Endpoint:
         self, url: urls.Url, target: str
     ) -> tuple[http.client.HTTPConnection, str, dict[str, str], proxies.Proxy | None]:
         """What :func:`novacron.outbound.connect_for` returns, and the proxy. Raises DeliveryError."""
-        tls = None
-        if url.scheme == "https":
-            tls = self._tls = self._tls or tls_context(self._ca_certificate)
+        tls = self._tls_context() if url.scheme == "https" else None
         port, seconds = url.port or urls.DEFAULT_PORTS[url.scheme], TIMEOUT * _CONNECT_SHARE
         proxy = None
         try:
@@ -182,6 +182,13 @@ class Endpoint:
             raise DeliveryError(
                 f"cannot send to {self.name}", why=why, remedy=remedy, key=self._key
             ) from exc
+
+    def _tls_context(self) -> ssl.SSLContext:
+        """Kept between deliveries, until the file of authorities is changed."""
+        stamp = documents.stamp(Path(self._ca_certificate)) if self._ca_certificate else None
+        if self._tls is None or stamp != self._ca_stamp:
+            self._tls, self._ca_stamp = tls_context(self._ca_certificate), stamp
+        return self._tls
 
     def _proxy_failure(self, exc: proxies.ProxyError) -> DeliveryError:
         return DeliveryError(

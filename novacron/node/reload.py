@@ -62,7 +62,7 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
         if isinstance(component, ReloadableComponent):
             await attempt.apply_keys(component)
             await attempt.reread_files(component)
-    running = attempt.running()
+    running = attempt.running
     configuration.adopt(running)
     engine.monitor.reconfigure(HealthOptions(**dict(running.settings.boot.health)))
     # For --last-known-good, and for commands that run beside the node.
@@ -97,17 +97,15 @@ class _Attempt:
         found = changes(before, wanted)
         self._accepted = [change.key for change in found if change.reloadable]
         self._refused = [change.key for change in found if not change.reloadable]
+        self.running = merged(before, wanted, self._accepted)
+        """What runs if no further component fails."""
         self._reread: list[str] = []
         self._failed: set[str] = set()
         self._errors: dict[str, str] = {}
 
-    def running(self) -> LoadedConfiguration:
-        return merged(self._before, self._wanted, self._accepted)
-
     def outcome(self) -> Outcome:
         applied = list(dict.fromkeys([*self._accepted, *self._reread]))
-        refused = list(dict.fromkeys(self._refused))
-        return Outcome(applied, refused, sorted(self._failed), errors=self._errors)
+        return Outcome(applied, self._refused, sorted(self._failed), errors=self._errors)
 
     async def apply_keys(self, component: ReloadableComponent) -> None:
         """Also for a component that is down: it is restored with the settings it was given last."""
@@ -115,13 +113,14 @@ class _Attempt:
         if not keys:
             return
         try:
-            await _hand_over(component, self.running(), keys)
+            await _hand_over(component, self.running, keys)
         except Exception as exc:
             self._note_failure(component, keys, exc)
             self._accepted = [key for key in self._accepted if key not in keys]
+            self.running = merged(self._before, self._wanted, self._accepted)
             try:
                 # It may have taken a part of them before it failed.
-                await _hand_over(component, self.running(), keys)
+                await _hand_over(component, self.running, keys)
             except Exception:
                 _log.exception(
                     "a component did not return to its previous settings; restart the node",
@@ -130,6 +129,8 @@ class _Attempt:
 
     async def reread_files(self, component: ReloadableComponent) -> None:
         for key in component.file_keys:
+            if key in self._refused or key in self._errors:
+                continue  # It is reported as staying as it was, and its old file may be gone.
             try:
                 change = await component.reread(key)
             except Exception as exc:

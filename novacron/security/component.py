@@ -16,7 +16,7 @@ import os
 import resource
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -27,6 +27,7 @@ from novacron import documents
 from novacron.component import (
     HEALTHY,
     Criticality,
+    FileChange,
     Health,
     HealthDepth,
     HealthState,
@@ -78,6 +79,8 @@ class Security(ObservableComponent, ReloadableComponent):
             "security.pkcs11_timeout",
         }
     )
+    # The certificate is read together with its key and its authorities.
+    file_keys: ClassVar[Sequence[str]] = ("security.master_key", "security.certificate")
 
     def __init__(
         self,
@@ -105,7 +108,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self.clock = ClockRecord(directory, now=now)
         self._warned: set[str] = set()
         self._upkeep_failure = ""
-        self._master_failure = ""
+        self._master_key_stamp: documents.Stamp | None = None
         self._opened = False
         self._boot_recorded = trio.Event()
         self._upkeep_scope = trio.CancelScope()
@@ -177,6 +180,7 @@ class Security(ObservableComponent, ReloadableComponent):
             _sweep(path)
         warnings = [damaged] if (damaged := self.clock.load()) else []
         behind = self.clock.behind()
+        self._master_key_stamp = _master_key_stamp(self._settings)
         self.keyring.open()
         rotated = self.keyring.rotate_if_due()
         if rotated is not None:
@@ -246,9 +250,6 @@ class Security(ObservableComponent, ReloadableComponent):
             await trio.to_thread.run_sync(self.clock.advance)
             await trio.to_thread.run_sync(self.audit.prune_blocking)
             await self._settle()
-            # Last: a module that is away keeps nothing else from being done.
-            if self._master_failure:
-                await self._take_over()
         except Exception as exc:
             before, self._upkeep_failure = self._upkeep_failure, str(exc) or type(exc).__name__
             if self._upkeep_failure != before:
@@ -263,27 +264,53 @@ class Security(ObservableComponent, ReloadableComponent):
         """Go over to another master key, or reach its module in another way.
 
         The keyring stays usable throughout: the node works with the ring key it has, whether the
-        new master key opens it or not. What fails is tried again with the rest of the upkeep.
+        new master key opens it or not.
 
         Raises:
           KeyringError, SecretReferenceError, KeyModuleError, KeyModuleAwayError: the new master key
-            cannot be used; the other one stays.
+            cannot be used; the other one stays until a reload succeeds.
         """
-        self._settings = settings
-        async with self._busy:
-            await self._take_over()
+        if settings != self._settings:
+            async with self._busy:
+                await self._take_over(settings)
 
-    async def _take_over(self) -> None:
-        settings = self._settings
+    async def reread(self, key: str) -> FileChange:
+        """Raises as :meth:`reload`, or CertificateError: the new files do not fit together."""
+        if not self._opened:
+            return FileChange()  # It reads them when it starts.
+        async with self._busy:
+            if key != "security.master_key":
+                return FileChange(applied=await self._reread_certificates())
+            stamp = await trio.to_thread.run_sync(_master_key_stamp, self._settings)
+            if stamp == self._master_key_stamp:
+                return FileChange()
+            await self._take_over(self._settings)
+            return FileChange(applied=[key])
+
+    async def _reread_certificates(self) -> list[str]:
+        """Do now what upkeep would do within a minute. Returns the keys whose files were new."""
+        if not self._settings.certificate:
+            return []
+        before = self.certificates.material.trusted
+        with contextlib.suppress(AuditUnavailableError):  # They are in use; health says it.
+            await self.renew_certificate(force=False)
+        after = self.certificates.material.trusted
+        keys = ("security.ca_certificate", "security.certificate")
+        return [key for key, old, new in zip(keys, before, after, strict=True) if old != new]
+
+    async def _take_over(self, settings: SecuritySettings) -> None:
+        """Raises only while the previous master key still is the one in use."""
         options = ModuleOptions.of(settings, self._directory)
-        try:
-            await trio.to_thread.run_sync(self.keyring.take_over, settings.master_key, options)
-        except Exception as exc:
-            self._master_failure = str(exc) or type(exc).__name__
-            raise
-        self._master_failure = ""
+        stamp = await trio.to_thread.run_sync(_master_key_stamp, settings)
+        await trio.to_thread.run_sync(
+            lambda: self.keyring.take_over(settings.master_key, options, settle=False)
+        )
+        self._settings, self._master_key_stamp = settings, stamp
         _LOG.info("The master key in use is the configured one.")
-        await self.record("key.take_over", "keyring")
+        with contextlib.suppress(AuditUnavailableError):  # health says it
+            await self.record("key.take_over", "keyring")
+        with contextlib.suppress(AuditUnavailableError):
+            await self._settle()
 
     async def _settle(self) -> None:
         """After a rotation of the master key, have the old one no longer open the keyring."""
@@ -348,8 +375,8 @@ class Security(ObservableComponent, ReloadableComponent):
                 f"the audit log cannot be written: {self.audit.failure}",
                 self.audit.status(),
             )
-        if self._master_failure or self._upkeep_failure:
-            return Health(HealthState.DEGRADED, self._master_failure or self._upkeep_failure)
+        if self._upkeep_failure:
+            return Health(HealthState.DEGRADED, self._upkeep_failure)
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
@@ -391,6 +418,12 @@ class Security(ObservableComponent, ReloadableComponent):
             self.audit.close_blocking()
             self.certificates.close()
             self.keyring.close()
+
+
+def _master_key_stamp(settings: SecuritySettings) -> documents.Stamp | None:
+    """Of the operator's key file. None for ``file:`` alone, which is the node's own to replace."""
+    scheme, _, path = settings.master_key.partition(":")
+    return documents.stamp(Path(path)) if scheme == "file" and path else None
 
 
 def _forbid_core_dumps() -> None:

@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from novacron.boot.health import HealthMonitor
-from novacron.component import HealthDepth, HealthState
+from novacron.boot.options import HealthOptions
+from novacron.component import HEALTHY, HealthDepth, HealthState
 
 
 @pytest.mark.parametrize(
@@ -27,3 +28,27 @@ async def test_a_deep_check_without_an_answer(autojump_clock, starved, expected)
     unit = Unit(serving=True, component=component, note_health=lambda depth, health: None)
     health = await HealthMonitor(None, None).check(unit, HealthDepth.DEEP, fresh=True)
     assert health.state is expected
+
+
+async def test_a_shorter_interval_does_not_wait_for_the_longer_one_to_end(autojump_clock):
+    checked = trio.Event()
+
+    async def health_check(depth):
+        if depth is HealthDepth.DEEP:
+            checked.set()
+        return HEALTHY
+
+    class Unit(SimpleNamespace):
+        __hash__ = object.__hash__
+
+    component = SimpleNamespace(health_check=health_check)
+    unit = Unit(serving=True, component=component, note_health=lambda depth, health: None)
+    daily = HealthOptions(interval=86400, deep_interval=86400)
+    monitor = HealthMonitor(SimpleNamespace(units={"one": unit}), daily)
+    with trio.fail_after(3600):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(monitor.run)
+            await trio.sleep(1)
+            monitor.reconfigure(HealthOptions())
+            await checked.wait()
+            nursery.cancel_scope.cancel()

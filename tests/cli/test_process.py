@@ -37,6 +37,16 @@ def test_a_node_says_what_it_reloaded_and_is_gone_when_stop_returns(
         assert status == 1
         assert json.loads(out)["refused"] == ["cache.ttl"]
         assert run("reload", *at)[1].startswith("Needs a restart, and stays as it was: cache.ttl")
+        given = (*at, "--config", str(file))
+        explained = json.loads(run("config", "explain", "cache.ttl", "--json", *given)[1])
+        assert (explained["value"], explained["in_force"]) == (77, 300)
+        assert "in force" not in run("config", "explain", "system.log_level", *given)[1]
+        assert "cache.ttl = 300" in run("config", "show", *given)[2]
+        assert "cache.ttl" in str(json.loads(run("status", "--json", *at)[1])["warnings"])
+        file.write_text("system: {log_level: debug}\nsecurity: {master_key: 'env:UNSET'}\n")
+        status, out, _ = run("reload", *at)
+        assert (status, len(out.splitlines())) == (1, 1)
+        assert out.startswith("Failed, and stays as it was: security.master_key")
         file.write_text("system: {log_levle: debug}\n")
         status, out, err = run("reload", *at)
         assert (status, out) == (1, "")

@@ -72,6 +72,16 @@ async def test_the_error_of_a_failed_test_ends_when_the_receiver_is_back() -> No
     assert len(inbox.messages) == 1
 
 
+async def test_a_replaced_ca_file_counts_from_the_next_delivery(tmp_path: Path) -> None:
+    old, new, inbox = Tls(tmp_path / "old"), Tls(tmp_path), Inbox()
+    inbox.socket = serving(new).wrap_socket(inbox.socket, server_side=True)
+    with inbox:
+        webhook = receiver(old, webhook=f"{inbox.url.replace('http', 'https')}/hook")
+        assert not await webhook.send([DOWN])
+        new.ca_certificate.replace(old.ca_certificate)
+        assert await webhook.send([DOWN])
+
+
 async def test_secrets_come_from_files_and_go_to_a_trusted_server_alone(tmp_path: Path) -> None:
     authority, inbox = Tls(tmp_path), Inbox()
     inbox.socket = serving(authority).wrap_socket(inbox.socket, server_side=True)

@@ -146,6 +146,15 @@ def test_the_first_event_of_a_counter_counts_and_a_clock_that_is_set_back_invent
     assert not evaluation.step(530.0, failed)
 
 
+def test_a_rule_that_a_reload_adds_takes_no_old_count_for_an_increase() -> None:
+    evaluation = Evaluation([], 1000.0)
+    labels = frozenset({("result", "failed")})
+    evaluation.step(1030.0, [])
+    evaluation.replace_rules(load().rules)
+    assert not evaluation.step(1060.0, [("novacron_vm_moves_total", labels, 9.0)])
+    assert evaluation.step(1090.0, [("novacron_vm_moves_total", labels, 10.0)])
+
+
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -> None:
     file = rule_file(tmp_path, {"alert": "NovaCronBootSlow", "expr": "up"}, encoding=encoding)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from typing import Any
 
 from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.output.tables import as_json, table
-from novacron.config import LoadedConfiguration
-from novacron.config.options import add_configuration_options, load_from
+from novacron.config import LoadedConfiguration, data_directory_for
+from novacron.config.options import add_configuration_options, load_from, running_configuration
 
 _FILES = {
     "configs/default.yaml": "every key at its default, commented",
@@ -23,7 +24,8 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         subparsers,
         "config",
         "explain, check and print configurations",
-        "Explain, check and print configurations. None of these starts or asks a node.",
+        "Explain, check and print configurations. None of these starts or asks a node; where one runs "
+        "on this host with other values, explain and show name those too.",
         [
             ("novacron config check -c node.yaml", "is this file right? All mistakes at once"),
             ("novacron config explain network.seeds", "value, source, meaning, variable"),
@@ -93,28 +95,57 @@ def _load(args: argparse.Namespace) -> LoadedConfiguration:
     return loaded
 
 
+def _in_force(loaded: LoadedConfiguration) -> dict[str, Any]:
+    """The values that the running node has instead of those of *loaded*, by key."""
+    from novacron.config.explain import differing_values
+
+    running = running_configuration(data_directory_for(loaded.settings))
+    return {} if running is None else differing_values(loaded, running)
+
+
 def explain(args: argparse.Namespace) -> int:
-    found = _load(args).explain(args.key)
+    from novacron.config.explain import find_key
+    from novacron.config.named_files import ON_CHANGE
+
+    loaded = _load(args)
+    found = loaded.explain(args.key)
+    path, key = find_key(args.key)
+    other = {}
+    if key.name in (in_force := _in_force(loaded)):
+        value = in_force[key.name] if path == key.path else in_force[key.name].get(path[-1])
+        other = {} if value == found.value else {"in_force": value}
     if args.json:
-        print(as_json(found._asdict()))
+        print(as_json(found._asdict() | other))
         return 0
     print(found.key)
     rows = {
         "meaning": found.meaning,
-        "value": json.dumps(found.value, ensure_ascii=False),
+        "value": _json(found.value),
         "source": found.source,
-        "default": json.dumps(found.default, ensure_ascii=False),
+        "in force": f"{_json(other['in_force'])}, in the running node" if other else "",
+        "default": _json(found.default),
         "accepts": found.accepted,
         "reload": "SIGHUP applies a change" if found.reloadable else "a change needs a restart",
+        "file": ON_CHANGE.get(key.name, ""),
         "variable": found.environment,
     }
     for label, text in rows.items():
-        print(f"  {label + ':':<10}{text}")
+        if text:
+            print(f"  {label + ':':<10}{text}")
     return 0
+
+
+def _json(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False)
 
 
 def show(args: argparse.Namespace) -> int:
     loaded = _load(args)
+    for key, value in _in_force(loaded).items():
+        print(
+            f"novacron: warning: the running node has {key} = {_json(value)}, not the value shown",
+            file=sys.stderr,
+        )
     changed = [
         (key, loaded.explain(key))
         for key in loaded.keys()  # noqa: SIM118 - not a mapping
@@ -127,9 +158,7 @@ def show(args: argparse.Namespace) -> int:
             )
         )
         return 0
-    rows = [
-        [key, json.dumps(found.value, ensure_ascii=False), found.source] for key, found in changed
-    ]
+    rows = [[key, _json(found.value), found.source] for key, found in changed]
     print(table(("key", "value", "source"), rows))
     return 0
 

@@ -21,6 +21,7 @@ from novacron.dwcp.amst.links.registry import Links
 from novacron.dwcp.amst.links.supervisor import Supervisor
 from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.transfers import Transfers
+from novacron.dwcp.hde.messages import MessageCodec
 from novacron.environment.path import PathMeasure
 from novacron.network import Network
 from novacron.security import Security
@@ -41,11 +42,14 @@ class Amst:
         mode_of: Callable[[str], str],
         path: Callable[[str], PathMeasure | None],
         fallback: str | None,
+        codec: MessageCodec,
     ) -> None:
+        self._codec = codec
         self._security = security
         self._network = network
         self._dwcp = settings
         self._settings = amst = settings.amst
+        self._limit_bps = amst.limit_bps
         self._mode_of = mode_of
         self._fallback = fallback
         self._v1_only = fallback is not None or amst.protocol == "v1"
@@ -74,8 +78,11 @@ class Amst:
         return self._transfers
 
     def limit(self, bytes_per_second: int) -> None:
+        self._limit_bps = bytes_per_second
         if self._engine is not None:
             self._engine.limit(bytes_per_second)
+        if self._v1_connections is not None:
+            self._v1_connections.node_limit.change(bytes_per_second)
 
     async def open_engine(self, nursery: trio.Nursery, threads: int) -> None:
         """Raises NativeError: the extension or libcrypto cannot be used."""
@@ -83,7 +90,7 @@ class Amst:
             self._engine = await NativeEngine.open(
                 nursery,
                 threads=threads,
-                limit_bps=self._settings.limit_bps,
+                limit_bps=self._limit_bps,
                 encode_cpu=self._dwcp.hde.cpu,
             )
             # Beside the rest: drivers can take long, and links that come meanwhile use TCP.
@@ -125,7 +132,8 @@ class Amst:
         )
         self._network.watch_expulsions(links.expel)
         await links.start(nursery, listener.port)
-        self._transfers = Transfers(Context(self._network, links, data, self._dwcp, reserve_bytes))
+        context = Context(self._network, links, data, self._dwcp, reserve_bytes, self._codec)
+        self._transfers = Transfers(context)
         await nursery.start(self._serve, listener)
         await self._transfers.start(nursery)
 
@@ -145,7 +153,10 @@ class Amst:
                 import_module, "novacron.dwcp.amst.links.v1.connections"
             )
             assert self._nursery is not None
-            self._v1_connections = module.V1Connections(self._security.certificates, self._nursery)
+            # Another link may have made them during the import.
+            self._v1_connections = self._v1_connections or module.V1Connections(
+                self._security.certificates, self._nursery, self._limit_bps
+            )
         assert self._v1_connections is not None
         return self._v1_connections
 

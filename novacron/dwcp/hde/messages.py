@@ -74,6 +74,7 @@ class MessageCodec:
         """Why dictionaries that should be there are not."""
         self._pairs: dict[int, _Pair] = {}
         self._module: Any = None
+        self._retrained_digest: bytes | None = None
         self.loaded = False
         """Whether all that can be used is held."""
 
@@ -97,6 +98,7 @@ class MessageCodec:
             )
             return
         self._module = zstandard
+        self._retrained_digest = self._digest_on_disk()
         paths = [(path, "") for path in shipped_paths()]
         if self.retrained:
             paths.append((Path(self.retrained), KEY))
@@ -105,6 +107,18 @@ class MessageCodec:
                 self.add(read_dictionary(path, key=key))
             except DictionaryError as exc:
                 self.faults.append(exc)
+
+    def retrained_has_changed(self) -> bool:
+        """Whether the operator's file holds another dictionary than was loaded. Blocks on the disk."""
+        if not self.loaded or self._module is None:
+            return False
+        return self._digest_on_disk() != self._retrained_digest
+
+    def _digest_on_disk(self) -> bytes | None:
+        try:
+            return read_dictionary(Path(self.retrained)).digest if self.retrained else None
+        except DictionaryError:
+            return None
 
     def add(self, found: Dictionary) -> None:
         """Hold *found* as well. After :meth:`load`.

@@ -22,21 +22,24 @@ class RulesRejectedError(MonitoringError, InvalidError):
 async def reread_rules(
     in_force: RuleSet | None, running: AlertSettings, wanted: AlertSettings, started_at: float
 ) -> tuple[RuleSet, bool]:
-    """The rules of *wanted*, and whether they differ from those of *running*. *in_force* is None where the
+    """The rules of *wanted*, and whether the files of *running* were edited. *in_force* is None where the
     node, started at *started_at*, has not read them yet.
 
     Raises RulesRejectedError.
     """
     why = f"reading the files takes longer than {READ_TIMEOUT_SECONDS:g} s"
     with trio.move_on_after(READ_TIMEOUT_SECONDS):
-        before = in_force or await _load(running)
-        found = await _load(wanted)
-        why = "; ".join(problem for problem in found.problems if problem not in before.problems)
-        if not why:
-            edited = in_force is None and await trio.to_thread.run_sync(
-                _edited_since, wanted, started_at, abandon_on_cancel=True
+        on_disk = await _load(running)
+        found = on_disk if wanted == running else await _load(wanted)
+        known = (in_force or on_disk).problems
+        if faults := [problem for problem in found.problems if problem not in known]:
+            why = "; ".join(faults)
+        elif in_force is not None:
+            return found, not on_disk.same_as(in_force)
+        else:
+            return found, await trio.to_thread.run_sync(
+                _edited_since, running, started_at, abandon_on_cancel=True
             )
-            return found, edited or not found.same_as(before)
     raise RulesRejectedError(
         "cannot reload the alert rules", why=why, remedy="correct the rules and reload again"
     )

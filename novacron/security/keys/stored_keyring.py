@@ -179,9 +179,12 @@ class StoredKeyring:
         """Whether two master keys open the keyring."""
         return len(self._view.opened_by) > 1
 
-    def take_over(self, reference: str, options: ModuleOptions | None = None) -> None:
+    def take_over(
+        self, reference: str, options: ModuleOptions | None = None, *, settle: bool = True
+    ) -> None:
         """Go over to the master key *reference* means, which :meth:`rotate_master` has prepared.
-        Blocks. What is sealed and opened meanwhile is not disturbed.
+        Blocks. What is sealed and opened meanwhile is not disturbed. Without *settle*, the caller
+        calls :meth:`settle`, and a failure here always means that nothing has changed.
 
         Raises:
           KeyringError: the keyring was not prepared for that key. The other one stays in use.
@@ -198,7 +201,8 @@ class StoredKeyring:
                     key="security.master_key",
                 )
             self._options, self._source = options, source
-        self.settle()
+        if settle:
+            self.settle()
 
     def _renew_ring(self, master: MasterKey) -> None:
         """A new ring key, sealed by *master* alone, in the place of the present one."""

@@ -67,7 +67,13 @@ class Context:
     free in its file system."""
 
     def __init__(
-        self, network: Network, links: Links, data: Path, settings: DwcpSettings, reserve_bytes: int
+        self,
+        network: Network,
+        links: Links,
+        data: Path,
+        settings: DwcpSettings,
+        reserve_bytes: int,
+        codec: MessageCodec | None = None,
     ) -> None:
         state, hde = data / "dwcp", settings.hde
         self.network = network
@@ -75,7 +81,7 @@ class Context:
         self.settings = settings.amst
         self.coding = choice.default(hde)
         keep = state / "messages" if hde.keep_messages else None
-        self.bodies = Bodies(MessageCodec(hde.dictionary), keep)
+        self.bodies = Bodies(codec or MessageCodec(hde.dictionary), keep)
         self.blocks = BlockLibrary(state / "blocks", hde, *find_cut())
         self.outgoing = OutgoingStore(state / "outgoing")
         self.incoming = IncomingStore(state / "incoming")

@@ -17,6 +17,7 @@ from trio.testing import MockClock
 from novacron.dwcp.amst.links import wire
 from novacron.dwcp.amst.links.v1.link import LinkMisuseError, V1Link
 from novacron.dwcp.amst.links.v1.objects import ReceivingObject
+from novacron.dwcp.amst.links.v1.outbound import NodeLimit
 from novacron.dwcp.amst.links.wire import Ack, AckKind, FrameType
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
@@ -39,6 +40,23 @@ async def test_a_peer_that_takes_nothing_loses_the_link() -> None:
         assert "took nothing" in str(await link.wait_ended())
         with pytest.raises(LinkLostError, match="took nothing"):
             await moving.wait()
+
+
+async def test_links_share_the_limit_of_the_node_and_follow_its_change() -> None:
+    limit = NodeLimit(1)
+    async with (
+        opened(node_limit=limit) as (first, one),
+        opened(node_limit=limit) as (second, other),
+    ):
+        send(first, CHUNK)
+        await one.hear()
+        send(second, CHUNK)
+        await trio.testing.wait_all_tasks_blocked()
+        assert second.outbound.in_flight_bytes == 0
+        limit.change(0)
+        await trio.testing.wait_all_tasks_blocked()
+        assert second.outbound.in_flight_bytes > 0
+        await other.hear()
 
 
 async def test_a_peer_that_stops_within_a_frame_loses_the_link() -> None:

@@ -12,6 +12,7 @@ from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
 from novacron.dwcp.amst.links.negotiation import Agreement
 from novacron.dwcp.amst.links.supervisor import IDLE_AFTER
 from novacron.dwcp.amst.links.v1.link import V1Link
+from novacron.dwcp.amst.links.v1.outbound import NodeLimit
 from novacron.dwcp.amst.links.wire import LINK_ID_BYTES
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Link
@@ -38,7 +39,10 @@ class Certificates(Protocol):
 class V1Connections:
     """Makes the supervisors of version 1 links, and brings accepted connections to them."""
 
-    def __init__(self, certificates: Certificates, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, certificates: Certificates, nursery: trio.Nursery, limit_bps: int = 0
+    ) -> None:
+        self.node_limit = NodeLimit(limit_bps)
         self._certificates = certificates
         self._nursery = nursery
         self._awaited: dict[bytes, V1Supervisor] = {}
@@ -58,7 +62,7 @@ class V1Connections:
           NetworkError: the initiator found nobody there.
           LinkLostError: nobody who knows the link, or not in time.
         """
-        supervisor = V1Supervisor(peer, agreement, initiator, self._nursery)
+        supervisor = V1Supervisor(peer, agreement, initiator, self._nursery, self.node_limit)
         if initiator:
             stream = await self._dial(host, port, agreement.link_id)
             await self._check(stream, peer)
@@ -154,7 +158,9 @@ class V1Supervisor:
         agreement: Agreement,
         initiator: bool,
         nursery: trio.Nursery,
+        node_limit: NodeLimit,
     ) -> None:
+        self._node_limit = node_limit
         self.peer = peer
         self.agreement = agreement
         self.heard_close = False
@@ -182,6 +188,7 @@ class V1Supervisor:
             receive_window=agreement.receive_window,
             nursery=self._nursery,
             received=received,
+            node_limit=self._node_limit,
         )
         self._settled.set()
 

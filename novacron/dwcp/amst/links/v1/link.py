@@ -23,7 +23,7 @@ import trio
 from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.v1.inbound import Inbound
 from novacron.dwcp.amst.links.v1.objects import BLOCK_BYTES, ReceivingObject, SendingObject
-from novacron.dwcp.amst.links.v1.outbound import ByteStream, Outbound
+from novacron.dwcp.amst.links.v1.outbound import ByteStream, NodeLimit, Outbound
 from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe, SendingPipe
 from novacron.dwcp.amst.links.wire import Frame, FrameType
 from novacron.dwcp.errors import LinkLostError
@@ -77,6 +77,7 @@ class V1Link:
         nursery: trio.Nursery,
         received: bytes = b"",
         patience: float = PATIENCE,
+        node_limit: NodeLimit | None = None,
     ) -> None:
         self.peer = peer
         self.link_id = link_id
@@ -84,7 +85,7 @@ class V1Link:
         self._stream = stream
         self._patience = patience
         self._threads = trio.CapacityLimiter(_STORING + 1)
-        self.outbound = Outbound(stream, max_chunk_bytes, send_window)
+        self.outbound = Outbound(stream, max_chunk_bytes, send_window, node_limit or NodeLimit())
         self.inbound = Inbound(stream, self.outbound, max_chunk_bytes, receive_window, received)
         self._nursery = nursery
         self._scope = trio.CancelScope()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from typing import Final, Protocol, TypeAlias
+from weakref import WeakSet
 
 import trio
 
@@ -51,10 +52,28 @@ class _Loaded(Record):
     credit: int
 
 
+class NodeLimit:
+    """``dwcp.amst.limit_bps`` for all links of version 1 together. 0: no limit."""
+
+    def __init__(self, limit_bps: int = 0) -> None:
+        self.bucket = Bucket(limit_bps, 0.0)
+        self.senders: WeakSet[Outbound] = WeakSet()
+
+    def change(self, limit_bps: int) -> None:
+        # A new bucket: the debt for a chunk at a low limit must not outlast that limit.
+        self.bucket = Bucket(limit_bps, trio.current_time())
+        for sender in self.senders:
+            sender.kick()
+
+
 class Outbound:
     """The sending half of a link. Nothing here waits for a disk but :meth:`load`."""
 
-    def __init__(self, stream: ByteStream, max_chunk_bytes: int, window_bytes: int) -> None:
+    def __init__(
+        self, stream: ByteStream, max_chunk_bytes: int, window_bytes: int, node_limit: NodeLimit
+    ) -> None:
+        self._node_limit = node_limit
+        node_limit.senders.add(self)
         self.moving: dict[Key, Sending] = {}
         self.in_flight_bytes = 0
         self.sending_since: float | None = None
@@ -165,7 +184,7 @@ class Outbound:
         if in_flight and in_flight + self._max_chunk_bytes > self._window_bytes:
             return None, math.inf, "window"
         now = trio.current_time()
-        wait = self._bucket.wait(now)
+        wait = max(self._bucket.wait(now), self._node_limit.bucket.wait(now))
         if wait:
             return None, wait, "limited"
         shortest = math.inf
@@ -180,7 +199,7 @@ class Outbound:
 
     def _charge(self, moving: Sending, size: int, credit: int) -> None:
         self.in_flight_bytes += credit
-        for bucket in (self._bucket, moving.bucket):
+        for bucket in (self._node_limit.bucket, self._bucket, moving.bucket):
             bucket.take(size, trio.current_time())
 
     def _rotate(self, moving: Sending) -> None:
