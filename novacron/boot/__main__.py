@@ -61,6 +61,10 @@ def main(arguments: list[str] | None = None) -> int:
 
 if __name__ == "__main__":
     tolerate_lost_errors()
+    if sys.getfilesystemencoding() != "utf-8" or "utf8" in sys._xoptions:
+        from novacron import locales
+
+        locales.adapt()
     signal.signal(signal.SIGTERM, leave)
     signal.signal(signal.SIGINT, leave)
     # There is nothing to reload yet; the default would end the process.

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from novacron import exits
+from novacron import exits, locales
 from novacron.standard_streams import open_missing, printing, tolerate_lost_errors
 
 if TYPE_CHECKING:
@@ -112,6 +112,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")  # as a boot does
         open_missing()
         tolerate_lost_errors()
+        locales.adapt()
     arguments = list(sys.argv[1:] if argv is None else argv)
     typed = tuple(arguments)
     leading: list[str] = []

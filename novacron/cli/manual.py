@@ -8,6 +8,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
 
+from novacron import locales
 from novacron.config.errors import nearest
 
 EXIT_CODES = {
@@ -22,6 +23,9 @@ ENVIRONMENT = {
     "NOVACRON_CONFIG": "the configuration file, where --config names none",
     "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
 }
+
+_NAMES_FILES = ("FILE", "PATH", "DIR", "BACKUP", "REFERENCE", "OPTION", "KEY=VALUE")
+"""In the metavar of each argument that may be a file name, and so is bytes rather than text."""
 
 _WIDEST = 96
 """Columns that a help text takes at most."""
@@ -89,6 +93,16 @@ class Parser(argparse.ArgumentParser):
             f"`{self.prog}` does not take {' '.join(unknown)}", f"see `{self.prog} --help`"
         )
 
+    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        # What is passed on to another parser or program stays bytes too.
+        is_passed_on = action.nargs in (argparse.PARSER, argparse.REMAINDER)
+        if not (is_passed_on or any(word in str(action.metavar) for word in _NAMES_FILES)):
+            try:
+                arg_string = locales.typed_text(arg_string)
+            except ValueError as exc:
+                raise argparse.ArgumentError(action, str(exc)) from None
+        return super()._get_value(action, arg_string)
+
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.choices is None or value in action.choices:
             return
@@ -107,7 +121,7 @@ class Parser(argparse.ArgumentParser):
 
 def printable(text: str) -> str:
     """*text* without characters that would steer the terminal: another machine may have sent it."""
-    return "".join(one if one.isprintable() or one == "\n" else "\ufffd" for one in text)
+    return "".join(one if locales.is_printable(one) or one == "\n" else "\ufffd" for one in text)
 
 
 def manual(

@@ -30,7 +30,7 @@ async def run_training(
     simple rules. Raises ModelError."""
     start = partial(
         trio.run_process,
-        [sys.executable, "-P", "-m", "novacron.ml.trainer"],
+        [sys.executable, "-P", "-X", "utf8", "-m", "novacron.ml.trainer"],
         stdin=await trio.to_thread.run_sync(_encoded, job, active),
         stdout=subprocess.PIPE,
         check=False,

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cryptography import x509
@@ -22,7 +23,9 @@ from novacron.cli import streams
 from novacron.cli.certificate_dates import explain
 from novacron.cli.client import NodeClient, context_client
 from novacron.cli.context_file import Context
+from novacron.cluster.errors import AuthorityUnreachableError
 from novacron.errors import ApiError
+from novacron.security.pki.join_tokens import JoinTokenText
 from tests.cli.conftest import Answers, Server
 from tests.cli.streams import Peer
 from tests.forward_proxy import ForwardProxy, clear_variables, forward_proxy
@@ -131,6 +134,33 @@ def tls_node(begins_in_hours: int, clock_ahead_hours: int = 0) -> Iterator[int]:
 )
 def test_an_address_is_read_as_a_url(given: str, url: str, host_header: str) -> None:
     assert (client(given).url, client(given).host_header) == (url, host_header)
+
+
+@pytest.mark.parametrize(
+    ("given", "tried"),
+    [
+        ("A.test", [("a.test", 7400, "")]),
+        ("fd00::1", [("fd00::1", 7400, "")]),
+        ("HTTPS://[fd00::1]:1/", [("fd00::1", 1, "")]),
+        ("https://a.test/vms/", [("a.test", 7400, "/vms"), ("a.test", 443, "/vms")]),
+    ],
+)
+def test_join_takes_the_same_addresses(
+    run: Run, monkeypatch: pytest.MonkeyPatch, given: str, tried: list[tuple[str, int, str]]
+) -> None:
+    seen = []
+
+    def unreachable(*arguments: Any, path_prefix: str, **options: object) -> None:
+        seen.append((*arguments[2], path_prefix))
+        raise AuthorityUnreachableError("nobody answers")
+
+    monkeypatch.setattr("novacron.cluster.join.join", unreachable)
+    monkeypatch.setattr(
+        "novacron.cluster.addressed_token.parse_join_token",
+        lambda text: JoinTokenText("id", "the secret of a join token", "hash"),
+    )
+    assert run("join", given, "--token", "any", "--data-dir", "data")[0] == 1
+    assert seen == tried
 
 
 def test_a_password_in_an_address_is_refused_and_not_repeated(run: Run) -> None:

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from novacron import installation, rights
+from novacron import installation, locales, rights
 from novacron.errors import ApiError, DeniedError, UnavailableError
 
 
@@ -47,7 +47,9 @@ def is_administrator() -> bool:
 def run_command(arguments: Sequence[str]) -> int:
     """Have the service run the command *arguments* on this process's streams; its exit status."""
     sys.stdout.flush()
-    return int(request({"arguments": list(arguments)})["status"])
+    return int(
+        request({"arguments": list(arguments), "encoding": locales.typed_encoding})["status"]
+    )
 
 
 def request(content: dict[str, Any]) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from novacron import exits, installation, rights
+from novacron import exits, installation, locales, rights
 from novacron.cli import main as run_command_line
 from novacron.cli.admin.channel import admin_group
 from novacron.cli.admin.dispatch import node_user
@@ -54,7 +54,7 @@ def main() -> int:
         with suppress(PermissionError):
             os.fchdir(directory)
         if "arguments" in request:
-            response = {"status": _run(connection, request["arguments"], streams)}
+            response = {"status": _run(connection, request, streams)}
         else:
             response = _access(request["options"])
     with suppress(BrokenPipeError):
@@ -85,16 +85,17 @@ def _access(options: dict[str, Any]) -> dict[str, Any]:
     return describe_access(args)
 
 
-def _run(connection: socket.socket, arguments: Sequence[str], streams: Sequence[int]) -> int:
+def _run(connection: socket.socket, request: dict[str, Any], streams: Sequence[int]) -> int:
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
     # Python chose the buffering for the journal, and the caller may have a terminal.
     sys.stdout.reconfigure(line_buffering=os.isatty(1))  # type: ignore[union-attr]
+    locales.set_up_output(request.get("encoding", "utf-8"))
     signal.signal(signal.SIGINT, signal.default_int_handler)
     threading.Thread(target=_relay_interrupts, args=(connection,), daemon=True).start()
     try:
-        return run_command_line(arguments)
+        return run_command_line(request["arguments"])
     finally:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         with suppress(OSError):
@@ -111,4 +112,5 @@ def _relay_interrupts(connection: socket.socket) -> None:
 
 
 if __name__ == "__main__":
+    locales.adapt()
     sys.exit(main())

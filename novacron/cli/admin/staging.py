@@ -1,7 +1,8 @@
 """Copies between the caller's files and the data directory, for paths that the node opens itself.
 
 The service sees no home directory and writes only to its own. So ``send``, ``receive`` and ``ml train``
-give it a copy in ``DATA_DIR/staging``, which lasts as long as the command.
+give it a copy in ``DATA_DIR/staging``, which lasts as long as the command. They do the same for
+a path that is not UTF-8, which the API cannot name.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ import stat
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
 
-from novacron import installation, rights
+from novacron import installation, locales, rights
+from novacron.cli.context_file import LOCAL, chosen
 from novacron.cli.stored import ArgumentError
 from novacron.config.options import find_data_directory
 
@@ -34,7 +37,7 @@ class Staging:
         """*detaching_option*: the option, if given, that ends the command before the node is done."""
         # Only a command that runs as the node's user means this host's node and can write there.
         self._enabled = rights.is_standing_in() and not getattr(args, "at_node", None)
-        self._root = find_data_directory(args, os.environ) if self._enabled else Path()
+        self._args = args
         self._detaching_option = detaching_option
         self._cleanup = ExitStack()
         self.skipped: list[str] = []
@@ -46,12 +49,14 @@ class Staging:
     def __exit__(self, *exc: object) -> None:
         self._cleanup.close()
 
-    def source(self, text: str, *, recursive: bool) -> Path | None:
-        """A copy of the file or directory *text*; None if the node can read the original."""
+    def source(self, text: str, *, recursive: bool, is_utf8: bool = True) -> Path | None:
+        """A copy of the file or directory *text*; None if the node can read the original, or no copy
+        can be made for it. *is_utf8*: whether the API can name the absolute path."""
         path = Path(text)
-        if not self._enabled or rights.belongs_to_node(path):
-            return None
-        if not self._is_hidden(path) and _is_readable_tree(path):
+        if not is_utf8:
+            if not self._shares_data_directory():
+                return None
+        elif not self._concerns(path) or (not self._is_hidden(path) and _is_readable_tree(path)):
             return None
         with _explained("read", path):
             with rights.reading(path):
@@ -60,20 +65,24 @@ class Staging:
                 raise ArgumentError(
                     f"cannot send {text}", why="it is a directory", remedy="add --recursive"
                 )
-            name = "content" if path.name in ("", "..") else path.name
+            name = (
+                "content"
+                if path.name in ("", "..") or not locales.is_utf8(path.name)
+                else path.name
+            )
             copy = self._new_directory(text) / name
             self._copy(path, copy, found, overwrite=False)
         return copy
 
-    def destination(self, text: str) -> Path | None:
-        """An empty directory to receive into; None if the node can write to *text* itself."""
+    def destination(self, text: str, *, is_utf8: bool = True) -> Path | None:
+        """An empty directory to receive into; None and *is_utf8* as for :meth:`source`."""
         path = Path(text)
-        if not self._enabled or rights.belongs_to_node(path):
+        if not (self._concerns(path) if is_utf8 else self._shares_data_directory()):
             return None
         with _explained("write to", path):
             with rights.as_caller():
                 directory = next(one for one in (path, *path.absolute().parents) if one.is_dir())
-            if not self._is_hidden(path) and os.access(directory, os.W_OK | os.X_OK):
+            if is_utf8 and not self._is_hidden(path) and os.access(directory, os.W_OK | os.X_OK):
                 return None
             # Before the transfer, which may take hours.
             with rights.writing(directory / "file"):
@@ -91,6 +100,23 @@ class Staging:
                     directory.mkdir(0o700)
             self._copy(received, target, received.lstat(), overwrite=overwrite)
 
+    @cached_property
+    def _root(self) -> Path:
+        return find_data_directory(self._args, os.environ)
+
+    def _concerns(self, path: Path) -> bool:
+        return self._enabled and not rights.belongs_to_node(path)
+
+    def _shares_data_directory(self) -> bool:
+        """Whether the command means this host's node, and runs as that node's user."""
+        args = self._args
+        is_local = not (args.address or getattr(args, "at_node", None)) and chosen(args) == LOCAL
+        return (
+            is_local
+            and installation.owner_of(self._root) == os.geteuid()
+            and locales.is_utf8(str(self._root))
+        )
+
     def _is_hidden(self, path: Path) -> bool:
         with rights.as_caller():
             real = Path(os.path.realpath(path))
@@ -101,7 +127,8 @@ class Staging:
         if self._detaching_option:
             raise ArgumentError(
                 f"cannot use {self._detaching_option} with {text}",
-                why="the node has no access to that path, so this command has to copy the files",
+                why="the node has no access to that path, or it is not UTF-8, so this command has "
+                "to copy the files",
                 remedy=f"leave out {self._detaching_option}, or use a path in {self._root}/transfers",
             )
         area = self._root / "staging"

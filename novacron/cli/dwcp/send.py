@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from novacron import rights
+from novacron import locales, rights
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.admin.staging import Staging, refuse_existing
 from novacron.cli.client import add_node_options
@@ -23,6 +23,7 @@ from novacron.cli.dwcp.transfer_arguments import (
     codec,
     local_path,
     rate,
+    require_utf8,
     split_sources,
     split_target,
 )
@@ -36,6 +37,7 @@ from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableE
 
 FAILED = 1
 _MOST_LISTED = 20
+_RENAME = "rename it, for example with convmv"
 
 _EXIT_CODES = {
     "0": "everything is there, and was checked",
@@ -199,7 +201,11 @@ def _add(
 
 
 def send(args: argparse.Namespace) -> int:
-    node, path = split_target(args.target)
+    node, path = split_target(require_utf8(args.target, "give it a name in UTF-8 there"))
+    if len(args.paths) > 1 or path.endswith(("/", "/.")):
+        for one in args.paths:
+            name = os.path.basename(one.rstrip("/"))
+            require_utf8(name, f"send it alone as {node}:NAME with a name in UTF-8, or {_RENAME}")
     with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
         paths = [_source(staging, one, recursive=args.recursive) for one in args.paths]
         request = {"direction": "send", "node": node, "paths": paths, "path": path}
@@ -216,21 +222,24 @@ def send(args: argparse.Namespace) -> int:
 def _source(staging: Staging, text: str, *, recursive: bool) -> str:
     with rights.reading(text):
         path = local_path(text)
-    copy = staging.source(text, recursive=recursive)
+    copy = staging.source(text, recursive=recursive, is_utf8=locales.is_utf8(path))
     if copy is None:
-        return path
+        return require_utf8(path, _RENAME)
     return f"{copy}/." if path.endswith("/.") else str(copy)
 
 
 def receive(args: argparse.Namespace) -> int:
-    node, paths = split_sources(args.sources)
+    node, paths = split_sources(
+        [require_utf8(one, f"on its node, {_RENAME}") for one in args.sources]
+    )
     with rights.reading(args.path):
         path = local_path(args.path)
         is_directory = path.endswith(("/", "/.")) or os.path.isdir(path)
     request = {"direction": "receive", "node": node, "paths": paths, "path": path}
     with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
-        inbox = staging.destination(args.path)
+        inbox = staging.destination(args.path, is_utf8=locales.is_utf8(path))
         if inbox is None:
+            require_utf8(path, "receive it elsewhere, and move it")
             return _run(args, request)
         into = is_directory or len(paths) > 1 or paths[0].endswith("/.")
 

@@ -7,6 +7,7 @@ import os
 import re
 
 from novacron.errors import ApiError, InvalidError
+from novacron.locales import is_utf8
 from novacron.text import rate as text_as_rate
 
 _CODEC = re.compile(r"(auto|off|lz4|zstd)(?::(-?[0-9]{1,2}))?")
@@ -80,6 +81,17 @@ def local_path(text: str) -> str:
         return os.path.realpath(text).rstrip("/") + "/."
     path = os.path.join(os.path.realpath(directory or "."), name)
     return path + "/" if text.endswith("/") else path
+
+
+def require_utf8(path: str, remedy: str) -> str:
+    """*path*, which goes to a node. Raises TransferArgumentError."""
+    if not is_utf8(path):
+        raise TransferArgumentError(
+            f"cannot name {path} to a node",
+            why="it is not UTF-8, as paths in the API and between nodes must be",
+            remedy=remedy,
+        )
+    return path
 
 
 def rate(text: str) -> int:

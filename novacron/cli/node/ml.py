@@ -7,6 +7,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from novacron import locales
 from novacron.cli.actions import (
     add_group,
     add_node_action,
@@ -16,6 +17,7 @@ from novacron.cli.actions import (
 )
 from novacron.cli.admin.staging import Staging
 from novacron.cli.client import client_for
+from novacron.cli.dwcp.transfer_arguments import require_utf8
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import Task, Work
@@ -156,8 +158,10 @@ def train(args: argparse.Namespace) -> int:
     path = f"models/{part(args.model)}/train"
     detaching_option = "--no-wait" if args.no_wait else ""
     with Staging(args, detaching_option=detaching_option) as staging, Work(args) as work:
-        copy = args.traces and staging.source(args.traces, recursive=True)
-        traces = str(copy) if copy else args.traces
+        copy = args.traces and staging.source(
+            args.traces, recursive=True, is_utf8=locales.is_utf8(args.traces)
+        )
+        traces = str(copy) if copy else args.traces and require_utf8(args.traces, "rename it")
         body = {"seed": args.seed, "traces": traces, "promote": args.promote}
         return work.carry_out([lambda client: client.post(path, body)], _trained)
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron.cli.times import clock, instant
+from novacron.locales import is_printable
 
 
 def cell(value: Any) -> str:
@@ -27,7 +28,7 @@ def cell(value: Any) -> str:
         return ", ".join(f"{name}={cell(item)}" for name, item in value.items()) or "-"
     # What a node answers reaches a terminal: no control characters.
     text = str(value)
-    return "".join(c if c.isprintable() else "\ufffd" for c in text) or "-"
+    return "".join(c if is_printable(c) else "\ufffd" for c in text) or "-"
 
 
 def table(
@@ -162,7 +163,9 @@ def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
 
 
 def as_json(value: Any) -> str:
-    return json.dumps(value, indent=2, ensure_ascii=False, default=str)
+    text = json.dumps(value, indent=2, ensure_ascii=False, default=str)
+    # JSON is UTF-8: any other byte of a file name is written as the surrogate that stands for it.
+    return text.encode(errors="backslashreplace").decode()
 
 
 def print_answer(args: argparse.Namespace, answer: Any, text: str) -> int:

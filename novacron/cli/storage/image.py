@@ -10,6 +10,7 @@ from pathlib import Path, PurePath
 from typing import Any
 from urllib.parse import urlsplit
 
+from novacron import urls
 from novacron.cli.actions import (
     add_group,
     add_node_action,
@@ -117,13 +118,16 @@ def import_image(args: argparse.Namespace) -> int:
     if args.sha256 is not None:
         sums = Path(args.sha256).expanduser()
         text = (
-            read_file(sums, "the sums").decode(errors="replace") if sums.is_file() else args.sha256
+            read_file(sums, "the sums").decode(errors="surrogateescape")
+            if sums.is_file()
+            else args.sha256
         )
         given["sha256"] = read_sha256(text, PurePath(urlsplit(args.source).path).name)
     with Work(args) as work:
         said = partial(_imported, work)
         if re.match(r"https?://", args.source, re.IGNORECASE):
-            body = {"url": args.source, **given}
+            url = re.sub("[\udc80-\udcff]", lambda byte: urls.escape(byte[0]), args.source)
+            body = {"url": url, **given}
             return work.carry_out([lambda client: client.post("images", body)], said)
         if "://" in args.source:
             raise ArgumentError(

@@ -12,7 +12,7 @@ from io import BufferedReader
 from pathlib import Path
 from urllib.parse import urlencode
 
-from novacron import rights
+from novacron import locales, rights
 from novacron.cli.output.progress import size
 from novacron.cli.output.progress_bar import Advance
 from novacron.cli.stored import ArgumentError
@@ -77,7 +77,9 @@ def upload(work: Work, path: str, query: Mapping[str, object], text: str) -> Tas
 
 def upload_image(work: Work, query: Mapping[str, object], text: str) -> Task:
     """As :func:`upload`; the node calls the file by its name when it refuses it."""
-    return upload(work, "images/upload", {**query, "file": Path(text).name[:255]}, text)
+    return upload(
+        work, "images/upload", {**query, "file": locales.escaped(Path(text).name)[:255]}, text
+    )
 
 
 def image_for(work: Work, text: str, kind: str) -> str:

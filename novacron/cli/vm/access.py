@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from novacron import rights
+from novacron import locales, rights
 from novacron.cli.actions import add_node_action, part
 from novacron.cli.client import CHANGE_DEADLINE, NodeClient, NodeLacksError, client_for
 from novacron.cli.context_file import LOCAL
@@ -378,7 +378,7 @@ def node_arguments(args: argparse.Namespace) -> list[str]:
 
 def run_command(args: argparse.Namespace) -> int:
     command: Sequence[str] = _rest(args, short=True)
-    body: dict[str, Any] = {"command": command, "timeout": args.timeout}
+    body: dict[str, Any] = {"timeout": args.timeout}
     if not args.json:
         body["encoding"] = "base64"
     try:
@@ -388,6 +388,14 @@ def run_command(args: argparse.Namespace) -> int:
                 why="none is given",
                 remedy=f"write it behind the name: novacron vm exec {args.name} -- uname -a",
             )
+        try:
+            body["command"] = [locales.typed_text(word) for word in command]
+        except ValueError as exc:
+            raise ArgumentError(
+                f"cannot run the command in {args.name}",
+                why=str(exc),
+                remedy="pass such bytes on standard input",
+            ) from None
         if not args.no_input and not sys.stdin.isatty():
             body["input"] = _text() if args.json else b64encode(sys.stdin.buffer.read()).decode()
         answer = client_for(args).post(

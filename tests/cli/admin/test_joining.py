@@ -68,6 +68,15 @@ def test_files_go_from_a_home_to_another_node_and_back(host: Host, inbox: Path, 
     assert not list((host.data / "staging").iterdir())
 
 
+def test_names_keep_their_bytes_through_the_admin_socket(host: Host, inbox: Path) -> None:
+    peer, latin_1 = (host.top / "peer").read_text(), os.fsdecode(b"\xfc")
+    host.write(latin_1, b"data")
+    host.ok("member", "send", latin_1, f"{peer}:ü")
+    assert (inbox / "ü").read_bytes() == b"data"
+    host.ok("member", "receive", f"{peer}:ü", f"{latin_1}.back")
+    assert (host.home / f"{latin_1}.back").read_bytes() == b"data"
+
+
 def test_a_link_in_a_directory_is_left_out_and_named(host: Host, inbox: Path) -> None:
     (host.home / "tree").mkdir()
     host.write("tree/file", b"content")
