@@ -205,11 +205,7 @@ class NodeClient(Endpoint):
                 remedy="check that the node runs, and read the gateway's log",
             )
         if problem is None:
-            return NodeAnswerError(
-                f"cannot understand the answer of {self.address}",
-                why=f"status {status}, and the body is not JSON",
-                remedy="check that --address names a NovaCron node's REST interface",
-            )
+            return self.gateway_failure(status)
         return self.refusal(what, status, members)
 
     def refusal(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:

@@ -232,6 +232,16 @@ def test_a_proxy_that_cannot_be_reached_is_named() -> None:
 
 
 @pytest.mark.parametrize(
+    ("status", "remedy"), [(301, "redirect"), (404, "path"), (413, "client_max_body_size")]
+)
+def test_a_gateway_that_answers_itself_is_named(rest: Answers, status: int, remedy: str) -> None:
+    rest.by_path["/api/v1/status"] = (status, b"<html>")
+    error = error_of(client(rest.address))
+    assert (error.code, "gateway" in error.what) == ("cli.answer", True)
+    assert remedy in error.remedy
+
+
+@pytest.mark.parametrize(
     ("begins_in_hours", "clock_ahead_hours", "why", "remedy"),
     [
         (2, 0, "issued while a clock was ahead", "certificate renew"),

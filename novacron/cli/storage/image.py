@@ -125,9 +125,12 @@ def import_image(args: argparse.Namespace) -> int:
         given["sha256"] = read_sha256(text, PurePath(urlsplit(args.source).path).name)
     with Work(args) as work:
         said = partial(_imported, work)
-        if re.match(r"https?://", args.source, re.IGNORECASE):
-            url = re.sub("[\udc80-\udcff]", lambda byte: urls.escape(byte[0]), args.source)
-            body = {"url": url, **given}
+        if scheme := re.match(r"https?://", args.source, re.IGNORECASE):
+            # The API takes the scheme in lower case, and no bytes that are not UTF-8.
+            rest = re.sub(
+                "[\udc80-\udcff]", lambda byte: urls.escape(byte[0]), args.source[scheme.end() :]
+            )
+            body = {"url": scheme[0].lower() + rest, **given}
             return work.carry_out([lambda client: client.post("images", body)], said)
         if "://" in args.source:
             raise ArgumentError(

@@ -43,6 +43,8 @@ def test_a_url_is_fetched_by_the_node(run: Run, node: DataDirectory, rest: Answe
     assert status == 0
     assert "--iso netinst" in out
     assert rest.posted == [("/api/v1/images", {"url": url, "pool": "fast"})]
+    assert run("image", "import", "HTTPS://a.test/\udcfc.iso", *at(node))[0] == 0
+    assert rest.posted[1] == ("/api/v1/images", {"url": "https://a.test/%FC.iso"})
 
 
 def test_an_upload_that_is_refused_midway_ends_with_the_nodes_reason(
