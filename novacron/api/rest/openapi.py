@@ -1,4 +1,5 @@
-"""The table of operations as an OpenAPI document. Made when somebody asks for it, not at boot."""
+"""The table of operations as an OpenAPI document: the source of the reference, and of what
+:mod:`~novacron.api.rest.served_openapi` serves. Made when somebody asks for it, not at boot."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ DESCRIPTION = """\
 The interface of one NovaCron node. Every call but the three probes needs a token
 (`Authorization: Bearer …`, made with `novacron token create`) or a node's client certificate.
 A call about a machine or a task may be made to any node, whichever has it; `{vm}` may also be
-NAME@NODE. `/nodes/NODE/` before a path of machines, images, pools, tasks or the host has that node answer.
+NAME@NODE. Where a call takes the header `Novacron-Node`, that names the node that is to answer.
 Errors are problem documents (RFC 9457)."""
 
 PROBLEM = {
@@ -39,6 +40,16 @@ PROBLEM = {
         "remedy": {"type": "string"},
         "outcome": {"type": "string", "description": "`unknown`: a change may have been made."},
         "key": {"type": "string", "description": "The configuration key concerned."},
+        "incident": {"type": "string", "description": "What to search the node's log for."},
+        "errors": {
+            "type": "array",
+            "description": "The faults of an invalid request.",
+            "items": {
+                "type": "object",
+                "properties": {"where": {"type": "string"}, "message": {"type": "string"}},
+                "required": ["where", "message"],
+            },
+        },
     },
 }
 
@@ -97,11 +108,13 @@ def _described(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
         "responses": {
             str(operation.status): {
                 "description": "A task goes on" if operation.status == 202 else "Done",
-                "content": _json(operation.answer),
+                "content": json_content(operation.answer),
             },
             "default": {
                 "description": "Any error",
-                "content": {"application/problem+json": _json("Problem")["application/json"]},
+                "content": {
+                    "application/problem+json": json_content("Problem")["application/json"]
+                },
             },
         },
         "security": [{"token": []}] + ([{"certificate": []}] if rule.node else []),
@@ -111,12 +124,12 @@ def _described(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
         schemas[name] = body
         described["requestBody"] = {
             "required": bool(body.get("required")),
-            "content": _json(name),
+            "content": json_content(name),
         }
     return described
 
 
-def _json(name: str) -> dict[str, Any]:
+def json_content(name: str) -> dict[str, Any]:
     return {"application/json": {"schema": {"$ref": REFERENCE.format(model=name)}}}
 
 

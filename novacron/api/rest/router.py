@@ -174,9 +174,10 @@ class Router:
 
     async def _describe(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """This interface as an OpenAPI 3.1 document."""
-        from novacron.api.rest.openapi import document
+        from novacron.api.rest.served_openapi import served_document
 
-        return document(self.operations)
+        settings = self._services.configuration.loaded.settings
+        return served_document(self.operations, settings.api.path_prefix)
 
 
 def check_node(operation: Operation, node: str) -> None:

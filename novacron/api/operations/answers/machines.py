@@ -300,8 +300,8 @@ class Pool(Answer):
     shared: bool = Field(description="Whether all nodes mount it.")
     state: str = Field(description="available; absent: not mounted; new: empty and never used.")
     id: str | None = Field(description="The identity that the node expects in it.")
-    size_bytes: int = Field(description="Null while it is absent.")
-    free_bytes: int = Field(description="Null while it is absent.")
+    size_bytes: int | None = Field(description="Null while it is absent.")
+    free_bytes: int | None = Field(description="Null while it is absent.")
     why: str = Field(description="Why it cannot be used; else empty.")
     nodes: list[str] = Field(
         [], description="In a list: the nodes that have a pool of this identity."

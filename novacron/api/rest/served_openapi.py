@@ -1,0 +1,176 @@
+"""The OpenAPI document as a node serves it, for generators of clients.
+
+It adds to the description of the table of operations what no record of a request says: uploads and downloads,
+probes and logins, headers, the proxy's path, and the spellings that the router accepts before validation.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from novacron.api.operations import answers
+from novacron.api.operations.operation import Operation
+from novacron.api.rest.gate import SESSION
+from novacron.api.rest.openapi import document, json_content
+from novacron.api.rest.router import PREFIX
+from novacron.api.websocket.streams import StreamRow, Streams
+from novacron.security.access.policy import RULES
+from novacron.vm.settings import REFERENCE_LIMITS
+
+if TYPE_CHECKING:
+    from novacron.api.component import Services
+
+Object = dict[str, Any]
+
+_FILE: Final = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
+_ERROR: Final = {"$ref": "#/components/responses/Problem"}
+_VM_AT_NODE: Final = (
+    REFERENCE_LIMITS["pattern"].removesuffix("+$")
+    + f"{{1,{REFERENCE_LIMITS['max_length']}}}(@[^@/]*)?$"
+)
+
+_HEADERS: Final = {
+    "Novacron-Node": "Name or id of the node that is to answer; the same as `/nodes/NODE` after `/api/v1`.",
+    "Novacron-User": "The person behind the token, percent-encoded, for the audit log.",
+    "traceparent": "The caller's trace (W3C Trace Context).",
+}
+_PROBES: Final = {
+    "/livez": ("probe.live", "Whether the node is alive. After 503, restart it."),
+    "/readyz": ("probe.ready", "Whether the node takes work; a degraded one does."),
+    "/startupz": ("probe.startup", "Whether the node has finished its boot."),
+}
+_SESSION_CALLS: Final = {
+    "get": ("session.read", "Whether the browser's cookie is that of a login."),
+    "post": ("session.open", "Log a browser in: the answer sets a cookie in place of the token."),
+    "delete": ("session.close", "Log a browser out."),
+}
+_SCHEMAS: Final = {
+    "Probe": ("The result of a probe.", "state", "string"),
+    "Session": ("Whether a browser is logged in.", "open", "boolean"),
+}
+"""Description, and name and type of the only member."""
+
+
+def served_document(operations: Sequence[Operation], path_prefix: str) -> Object:
+    """Every plain HTTP call of a node whose ``api.path_prefix`` is *path_prefix*."""
+    made = document(operations)
+    made["servers"] = [{"url": path_prefix.rstrip("/") or "/"}]
+    paths, components = made["paths"], made["components"]
+    schemas = components["schemas"]
+    for operation in operations:
+        call = paths[PREFIX + operation.path][operation.method.lower()]
+        components["responses"] = {"Problem": call["responses"]["default"]}
+        call["responses"]["default"] = _ERROR
+        call["parameters"] += _headers(operation.action, forwardable=operation.forwardable)
+        strict = operation.request_record().model_config.get("strict")
+        if "requestBody" in call and operation.forgiving and not strict:
+            _admit_coercions(schemas[operation.request])
+    for row in Streams(cast("Services", None)).rows():
+        if row.uploads or row.downloads:
+            method = "put" if row.uploads else "get"
+            paths.setdefault(PREFIX + row.path, {})[method] = _file_call(row)
+    for calls in (*(path.values() for path in paths.values()), made["x-novacron"]["streams"]):
+        for call in calls:
+            _admit_vm_at_node(call["parameters"])
+    for name, schema in schemas.items():
+        _move_defaults(schema)
+        if hasattr(answers, name) and schema.get("additionalProperties") is False:
+            # Later releases add members, also in what an older node forwards.
+            del schema["additionalProperties"]
+    _add_probes_and_session(paths, schemas)
+    return made
+
+
+def _headers(action: str, *, forwardable: bool) -> list[Object]:
+    names = ["Novacron-Node"] * forwardable + ["Novacron-User"] * RULES[action].changes
+    return [
+        {
+            "name": name,
+            "in": "header",
+            "required": False,
+            "description": _HEADERS[name],
+            "schema": {"type": "string"},
+        }
+        for name in (*names, "traceparent")
+    ]
+
+
+def _file_call(row: StreamRow) -> Object:
+    """The plain form of a stream: its file is the body of the request or of the response."""
+    role = RULES[row.action].role
+    call: Object = {
+        "operationId": row.name,
+        "summary": row.name.replace(".", " "),
+        "description": row.request_record().__doc__,
+        "parameters": row.described(PREFIX)["parameters"] + _headers(row.action, forwardable=True),
+        "security": [{"token": []}],
+        "x-role": role.value if role else "",
+    }
+    if row.uploads:
+        started = {"description": "A task processes it", "content": json_content("TaskStarted")}
+        return call | {
+            "requestBody": {"required": True, "content": _FILE},
+            "responses": {"202": started, "default": _ERROR},
+        }
+    return call | {
+        "description": "The VM as a tar archive. If the export fails midway, the connection breaks.",
+        "responses": {"200": {"description": "The archive", "content": _FILE}, "default": _ERROR},
+    }
+
+
+def _add_probes_and_session(paths: Object, schemas: Object) -> None:
+    for name, (description, member, kind) in _SCHEMAS.items():
+        schemas[name] = {
+            "type": "object",
+            "description": description,
+            "properties": {member: {"type": kind}},
+            "required": [member],
+        }
+    for path, (name, description) in _PROBES.items():
+        call = _simple_call(name, description, "Probe", needs_token=False)
+        call["responses"]["503"] = {"description": "It fails", "content": json_content("Probe")}
+        paths[path] = {"get": call}
+    paths[SESSION] = {
+        method: _simple_call(name, description, "Session", needs_token=method != "get")
+        for method, (name, description) in _SESSION_CALLS.items()
+    }
+
+
+def _simple_call(name: str, description: str, answer: str, *, needs_token: bool) -> Object:
+    return {
+        "operationId": name,
+        "summary": name.replace(".", " "),
+        "description": description,
+        "parameters": [],
+        "responses": {
+            "200": {"description": "Done", "content": json_content(answer)},
+            "default": _ERROR,
+        },
+        "security": [{"token": []}] * needs_token,
+    }
+
+
+def _admit_vm_at_node(parameters: list[Object]) -> None:
+    for parameter in parameters:
+        if (parameter["name"], parameter["in"]) == ("vm", "path"):
+            parameter["schema"] = {"type": "string", "pattern": _VM_AT_NODE}
+            parameter["description"] += " NAME@NODE names its node too."
+
+
+def _admit_coercions(schema: Object) -> None:
+    """Operations of the first release convert a text or a boolean to a number."""
+    for member in schema["properties"].values():
+        if any(one.get("type") in ("integer", "number") for one in member.get("anyOf", ())):
+            member["anyOf"] += [{"type": "string"}, {"type": "boolean"}]
+
+
+def _move_defaults(schema: Object) -> None:
+    """Out of the keyword ``default``. openapi-typescript makes such members mandatory, and
+    openapi-python-client always sends them, which a node of an older release may refuse."""
+    for member in schema.get("properties", {}).values():
+        if (default := member.pop("default", None)) is not None:
+            member["x-default"] = default
+            text = f"{member.get('description', '')} Default: {json.dumps(default)}."
+            member["description"] = text.lstrip()
