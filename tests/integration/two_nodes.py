@@ -158,9 +158,16 @@ def left_over(directory: Path) -> list[str]:
 @contextmanager
 def two_nodes(root: Path) -> Iterator[tuple[LocalNode, LocalNode]]:
     """Not started yet; killed at the end."""
+    with local_nodes(root, "one", "two") as (one, two):
+        yield one, two
+
+
+@contextmanager
+def local_nodes(root: Path, *names: str) -> Iterator[list[LocalNode]]:
+    """As :func:`two_nodes`, one for each of *names*."""
     authority = OutsideAuthority("cluster")
     (root / "ca.pem").write_bytes(pem(authority.certificate))
-    nodes = LocalNode(root, "one", authority), LocalNode(root, "two", authority)
+    nodes = [LocalNode(root, name, authority) for name in names]
     try:
         yield nodes
     finally:
