@@ -142,6 +142,7 @@ def candidates(schema: dict[str, Any], place: str) -> Iterator[Any]:
             yield int(value) if value == int(value) else value
 
 
+@pytest.mark.slow
 def test_every_value_that_the_node_accepts_is_admitted(document: dict[str, Any]) -> None:
     refused, accepted = [], 0
     for row in ROWS:

@@ -53,6 +53,7 @@ class Router:
             ),
         )
         check_policy(self.operations)
+        self._describing = trio.CapacityLimiter(1)
         self._by_first_part: dict[str, list[Operation]] = {}
         for operation in self.operations:
             self._by_first_part.setdefault(operation.path.split("/")[1], []).append(operation)
@@ -174,10 +175,15 @@ class Router:
 
     async def _describe(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """This interface as an OpenAPI 3.1 document."""
-        from novacron.api.rest.served_openapi import served_document
+        path_prefix = self._services.configuration.loaded.settings.api.path_prefix
 
-        settings = self._services.configuration.loaded.settings
-        return served_document(self.operations, settings.api.path_prefix)
+        def describe() -> JsonObject:
+            from novacron.api.rest.served_openapi import served_document
+
+            return served_document(self.operations, path_prefix)
+
+        # It takes most of a second.
+        return await trio.to_thread.run_sync(describe, limiter=self._describing)
 
 
 def check_node(operation: Operation, node: str) -> None:
