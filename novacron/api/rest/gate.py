@@ -258,7 +258,8 @@ class Gate:
                 raise UnauthenticatedError(
                     "the call cannot be authenticated",
                     why="a client certificate does not count through a reverse proxy",
-                    remedy="send Authorization: Bearer TOKEN, or connect to the node directly",
+                    remedy="send Authorization: Bearer TOKEN, or connect directly from an address "
+                    "that is not in api.trusted_proxies",
                 )
             try:
                 # In a thread: the first one imports the X.509 library.
