@@ -77,7 +77,7 @@ def _refused(refused: Sequence[str]) -> str:
 def _done(task: Task) -> str:
     result = task["result"]
     moves = [f"{cell(move['vm'])} is on {cell(move['to_node'])}" for move in result["moves"]]
-    nothing = "no VM was moved" if result["refused"] else "there was nothing to move"
+    nothing = "no VM was moved" if result.get("failed") else "there was nothing to move"
     # Those that failed follow as an error.
     refused = [one for one in result["refused"] if one not in result.get("failed", ())]
     return ("\n".join(moves) or nothing) + _refused(refused)

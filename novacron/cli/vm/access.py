@@ -169,12 +169,13 @@ def open_console(args: argparse.Namespace) -> int:
             _print_log(answer["text"])
         return 0
     vm = follower.first(lambda: follower.client.get(f"vms/{part(args.name)}", ""))
-    from novacron.cli.vm.console import show_console
+    from novacron.cli.vm.console import Transcript, show_console
 
     name, path, person = cell(vm["name"]), f"vms/{part(vm['id'])}", sys.stdin.isatty()
+    seen = Transcript()
 
     def session() -> int | None:
-        return run(show_console, follower.client, f"{path}/console", name)
+        return run(show_console, follower.client, f"{path}/console", name, seen)
 
     def state() -> Any:
         try:
@@ -188,9 +189,12 @@ def open_console(args: argparse.Namespace) -> int:
         time.sleep(_MOMENT)
         now = state()
         runs = now["state"] in ("running", "paused", "unresponsive")
+        migrated = runs and now.get("node") != vm.get("node")
         if runs and person:
+            # Unless it migrated, this is another boot: all of its output is new.
+            vm, seen = now, seen if migrated else Transcript()
             continue
-        if now["state"] == "unknown" or (runs and now.get("node") != vm.get("node")):
+        if migrated or now["state"] == "unknown":
             raise StreamBrokenError(
                 f"lost the console of {name}",
                 why="the VM has migrated" if runs else "the VM's node does not answer",

@@ -14,14 +14,41 @@ from novacron.cli.streams import open_stream
 from novacron.cli.vm.terminal import Modes, Raw, split_at_leave
 
 INPUT, OUTPUT = 0, 1
+_TAIL_BYTES = 4096
+_REPLAY_BYTES = 256 * 1024
 
 
-async def show_console(client: NodeClient, path: str, name: str) -> int | None:
+class Transcript:
+    """The end of what a console has shown, by which a reopened one finds where to resume."""
+
+    def __init__(self) -> None:
+        self.tail = b""
+
+    def add(self, shown: bytes) -> None:
+        self.tail = (self.tail + shown)[-_TAIL_BYTES:]
+
+    def unseen(self, replay: bytes) -> bytes:
+        """The part of the node's *replay* that was not shown yet."""
+        # As the node reads its log. A character that is cut in two at either end is left out.
+        tail = self.tail.decode(errors="replace").strip("\ufffd").encode()
+        # The log spans earlier boots, whose output may be the same: the last match counts.
+        start = replay.rfind(tail) if tail else -1
+        if start < 0:
+            self.tail = b""
+            print("novacron: some of the console's output may be missing\r", file=sys.stderr)
+            return replay
+        return replay[start + len(tail) :]
+
+
+async def show_console(client: NodeClient, path: str, name: str, seen: Transcript) -> int | None:
     """Pass on what is typed and shown until the operator leaves, the node closes the console or a
     signal comes; returns the exit status, None if the node closed it. The terminal is as before then."""
     modes = Modes()
     left = False
     ended = 0
+    resumes = bool(seen.tail)
+    if resumes:
+        path += f"?replay={_REPLAY_BYTES}"
     async with open_stream(client, path, f"the console of {name}") as stream:
         if os.isatty(INPUT):
             print(f"console of {name}: Enter for a prompt, Ctrl-] to leave", file=sys.stderr)
@@ -56,6 +83,9 @@ async def show_console(client: NodeClient, path: str, name: str) -> int | None:
                     nursery.start_soon(obey)
                     while (shown := await stream.receive()) is not None:
                         if isinstance(shown, bytes):
+                            if resumes:
+                                shown, resumes = seen.unseen(shown), False
+                            seen.add(shown)
                             modes.follow(shown)
                             await write_output(OUTPUT, shown)
                     nursery.cancel_scope.cancel()

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from novacron.cli.vm.console import Transcript
 from novacron.cli.vm.terminal import Modes, split_at_leave
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import HANG_UP, Answers
@@ -32,7 +33,7 @@ def terminal(node: DataDirectory, rest: Answers) -> Iterator[Callable[..., Termi
     opened: list[Terminal] = []
 
     def echo(peer: Peer) -> None:
-        peer.send(b"\x1b[?1049hlogin: ")
+        peer.send(b"\x1b[?1049hlogin: " + (b"meanwhile" if "replay" in peer.path else b""))
         while isinstance(keys := peer.receive(), bytes):
             if keys in (b"off\r", b"stop\r"):
                 peer.close(1000 if keys == b"off\r" else 1001)
@@ -88,10 +89,10 @@ def test_a_console_is_opened_again_when_the_node_is_back(
     console.until(b"the node is back")
     console.shown = b""
     console.until(b"login: ")
-    console.type(b"stop\r")
-    console.until(b"lost the console of web")
     console.shown = b""
-    console.until(b"login: ")
+    console.type(b"stop\r")
+    console.until(b"meanwhile")
+    assert b"login: " not in console.shown, "a console that resumes repeats nothing"
     console.type(b"\x1d")
     assert console.ends() == 0
     assert console.restored
@@ -260,6 +261,15 @@ def test_a_machine_without_a_screen_says_how_to_get_one(
     status, _, err = run("vm", "screen", "web", *at(node))
     assert status == 1
     assert "novacron vm edit web --display vnc" in err
+
+
+def test_a_console_resumes_behind_what_it_showed(capsys: pytest.CaptureFixture[str]) -> None:
+    seen = Transcript()
+    seen.add("é one two".encode()[1:])
+    assert seen.unseen("é one two three".encode()) == b" three"
+    assert capsys.readouterr().err == ""
+    assert seen.unseen(b"much later") == b"much later"
+    assert "may be missing" in capsys.readouterr().err
 
 
 def test_what_a_guest_switched_on_is_switched_off() -> None:
