@@ -298,6 +298,14 @@ groups:
           description: It was not renewed. Once it has expired, other nodes refuse this one.
           runbook: docs/runbook/expired-certificate.md
 
+      - alert: NovaCronClockStepped
+        expr: novacron_clock_step_seconds != 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the clock of {{ $labels.instance }} jumped by {{ $value | humanizeDuration }}"
+          description: Certificates and tokens depend on it. Check it with `timedatectl`.
+          runbook: docs/runbook/clock-set-back.md
+
   - name: novacron-monitoring
     rules:
       - alert: NovaCronAlertsUndelivered

@@ -15,6 +15,8 @@ import os
 import secrets
 from pathlib import Path
 
+DANGLING_LINK_REMEDY = "mount the disk that the link points to, or correct the link"
+
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o600) -> None:
     """Replace *path* with *data* so that a crash leaves the old content or the new, never a mix.
@@ -61,7 +63,32 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
     """
     if not path.parent.exists():
         make_directory(path.parent, 0o755)
-    path.mkdir(mode, exist_ok=True)
+    try:
+        path.mkdir(mode, exist_ok=True)
+    except FileExistsError:
+        _refuse_dangling_link(path)
+        raise
+
+
+def dangling_link(path: Path) -> str:
+    """If *path* or a directory above it is a symbolic link to nothing, a clause that says so; else empty.
+
+    The kernel reports one as "File exists" or "No such file", and `ls` shows it, so both mislead.
+    """
+    for place in (path, *path.parents):
+        if os.path.islink(place):
+            try:
+                os.stat(place)
+            except FileNotFoundError:
+                return f"{place} is a symbolic link to {os.readlink(place)}, which does not exist"
+            except OSError:
+                continue
+    return ""
+
+
+def _refuse_dangling_link(path: Path) -> None:
+    if why := dangling_link(path):
+        raise FileExistsError(errno.EEXIST, why, str(path))
 
 
 def fsync_directory(directory: Path) -> None:
@@ -86,6 +113,7 @@ def check_directory(directory: Path) -> None:
     Raises:
       OSError: what would keep it from that, with the place as its ``filename``.
     """
+    _refuse_dangling_link(directory)
     place = next(path for path in (directory, *directory.parents) if path.exists())
     code = 0
     if not place.is_dir():

@@ -10,7 +10,13 @@ import stat
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
-from novacron.durable import check_directory, fsync_directory, make_directory
+from novacron.durable import (
+    DANGLING_LINK_REMEDY,
+    check_directory,
+    dangling_link,
+    fsync_directory,
+    make_directory,
+)
 from novacron.errors import BootError, ConflictError, InvalidError
 from novacron.installation import is_service_directory, owner_of
 
@@ -126,11 +132,13 @@ def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
     place = Path(os.fsdecode(exc.filename)) if exc.filename else root
     why = f"{exc.strerror or exc} ({place})"
     remedy = "set system.data_dir to a directory that can be written"
-    if exc.errno in (errno.EACCES, errno.EPERM):
+    if link := dangling_link(place):
+        why, remedy = link, DANGLING_LINK_REMEDY
+    elif exc.errno in (errno.EACCES, errno.EPERM):
         why = f"permission denied to {_user(os.geteuid())} at {place}; {who_may(place)}"
         remedy = f"{who_should(root)}, or set system.data_dir to one of its own"
     elif exc.errno in (errno.EEXIST, errno.ENOTDIR):
-        taken = next((path for path in (place, *place.parents) if path.exists()), place)
+        taken = next((path for path in (place, *place.parents) if os.path.lexists(path)), place)
         why = f"{taken} is there and is not a directory"
         remedy = "move it away, or set system.data_dir to a directory"
     elif exc.errno == errno.EISDIR:

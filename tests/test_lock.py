@@ -16,12 +16,19 @@ from pathlib import Path
 import pytest
 
 from novacron.data_directory import DataDirectory
-from novacron.lock import DataDirectoryBusyError, DataDirectoryLock, DataDirectoryUnusableError
+from novacron.durable import DANGLING_LINK_REMEDY
+from novacron.lock import (
+    DataDirectoryBusyError,
+    DataDirectoryLock,
+    DataDirectoryUnusableError,
+    check_usable,
+)
 
 HOLDER = """
 import sys
 from pathlib import Path
-from novacron.lock import DataDirectoryLock
+from novacron.durable import DANGLING_LINK_REMEDY
+from novacron.lock import check_usable, DataDirectoryLock
 from novacron.data_directory import DataDirectory
 held = DataDirectoryLock(DataDirectory(Path(sys.argv[1])), "first")
 print("held", flush=True)
@@ -194,3 +201,16 @@ def test_a_file_system_without_locks_is_not_taken_for_another_node(
     assert caught.value.what == f"the data directory {data_directory.root} cannot be locked"
     assert "No locks available" in caught.value.why
     assert "on a file system that has locks" in caught.value.remedy
+
+
+@pytest.mark.parametrize("below", ["", "node"])
+def test_a_link_to_a_disk_that_is_not_mounted_is_named(tmp_path: Path, below: str) -> None:
+    link, target = tmp_path / "data", tmp_path / "disk" / "novacron"
+    link.symlink_to(target)
+    data = DataDirectory(link / below)
+    for attempt in (lambda: check_usable(data), lambda: DataDirectoryLock(data, "boot")):
+        with pytest.raises(DataDirectoryUnusableError) as caught:
+            attempt()
+        assert f"{link} is a symbolic link to {target}" in caught.value.why
+        assert caught.value.remedy == DANGLING_LINK_REMEDY
+    assert list(tmp_path.iterdir()) == [link]

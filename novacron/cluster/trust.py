@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import trio
 
+from novacron import documents
 from novacron.cluster import messages
 from novacron.cluster.bundle_exchange import ASK_TIMEOUT, BundleExchange, record_change
 from novacron.cluster.messages import State, pack, unpack
@@ -451,6 +452,7 @@ class Trust(ObservableComponent):
         """See what the command line has changed on disk, and what upkeep has renewed."""
         revocations = self._security.certificates.revocations
         told = self._state()
+        refused: documents.Stamp | None = None
         while True:
             await trio.sleep(WATCH_EVERY)
             present = self._state()
@@ -465,12 +467,17 @@ class Trust(ObservableComponent):
                 self._unread = str(exc)
                 continue
             self._unread = ""
-            if revocations.changed_on_disk:
+            # A peer's list may have replaced the refused file, which then is no news on disk.
+            replaced = self._failure and documents.stamp(revocations.path) != refused
+            if replaced or revocations.changed_on_disk:
                 try:
                     await trio.to_thread.run_sync(revocations.refresh_blocking)
                 except SecurityError as exc:
-                    self._failure = str(exc)
-                    logger.error("the list of revoked certificates on disk is not used: %s", exc)
+                    if self._failure != str(exc):
+                        logger.error(
+                            "the list of revoked certificates on disk is not used: %s", exc
+                        )
+                    self._failure, refused = str(exc), documents.stamp(revocations.path)
                     continue
                 self._failure = ""
             # By number: this process signs lists too, and then the file is no news.

@@ -19,7 +19,7 @@ from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.loading import load
 from novacron.config.options import usual_file
 from novacron.data_directory import DataDirectory
-from novacron.durable import make_directory
+from novacron.durable import DANGLING_LINK_REMEDY, dangling_link, make_directory
 from novacron.errors import (
     ConfigError,
     ConflictError,
@@ -268,6 +268,8 @@ def _is_private(path: Path) -> bool:
 def _directory_error(path: Path, exc: OSError) -> ConfigError:
     what = f"cannot make the directory {path}"
     key = "system.data_dir"
+    if link := dangling_link(path):
+        return DataDirectoryInvalidError(what, why=link, remedy=DANGLING_LINK_REMEDY, key=key)
     if exc.errno in (errno.EACCES, errno.EPERM):
         return DataDirectoryDeniedError(
             what,

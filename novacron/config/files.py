@@ -10,6 +10,7 @@ from novacron.config import documents
 from novacron.config.documents import MAX_FILE_BYTES, DocumentError, Node
 from novacron.config.errors import ConfigUnreadableError, Problem
 from novacron.config.provenance import Source
+from novacron.durable import dangling_link
 from novacron.text import decode
 
 
@@ -25,7 +26,7 @@ def read_bytes(path: Path) -> bytes:
     except FileNotFoundError as exc:
         raise ConfigUnreadableError(
             f"cannot read the configuration file {path}",
-            why="it does not exist",
+            why=dangling_link(path) or "it does not exist",
             remedy="correct the path given with --config or NOVACRON_CONFIG",
         ) from exc
     except IsADirectoryError as exc:

@@ -169,6 +169,8 @@ class Orchestration(Announcer, ObservableComponent):
             for problem in problems:
                 self._node.warn(str(problem))
                 log.warning("%s", problem)
+            for name, error in parts.pools.unusable_at_start.items():
+                nursery.start_soon(self._withdraw_when_usable, parts, name, str(error))
             nursery.start_soon(self.failover.run)
             publish_images = partial(self.cluster_images.run, self._state)
             nursery.start_soon(keep_running, "publish images", publish_images)
@@ -192,6 +194,11 @@ class Orchestration(Announcer, ObservableComponent):
             with contained("probe QEMU"), contextlib.suppress(NovaCronError):
                 # Without QEMU the node is healthy; who wants a machine is told.
                 await parts.hypervisor.probe_host()
+
+    async def _withdraw_when_usable(self, parts: Parts, pool: str, warning: str) -> None:
+        with contained("wait for a pool"):
+            await parts.pools.wait_usable(pool)
+            self._node.withdraw_warning(warning)
 
     def _assemble(self) -> Parts:
         from novacron.orchestration.doctor.service import Doctor

@@ -1,4 +1,4 @@
-"""The newest time this node has seen, kept so that a clock that went back is noticed.
+"""Notices a clock that jumps: across boots by the newest time seen, and while the node runs.
 
 A dead battery or a wrong virtual clock puts a host into the past, where certificates are not valid
 yet and tokens never expire. Nothing on the machine tells the right time before the network is up,
@@ -13,6 +13,9 @@ from collections.abc import Callable
 from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.security.storage import read_document, write_document
+
+MIN_STEP_SECONDS = 30.0
+"""Less, between two readings, is a time service at its work."""
 
 
 class ClockRecord:
@@ -56,3 +59,20 @@ class ClockRecord:
         if now > self.newest:
             write_document(self.path, {"version": 1, "newest": documents.to_text(now)})
             self.newest = now
+
+
+class ClockSteps:
+    """Compares the clock with CLOCK_BOOTTIME, which nobody sets and which counts a suspend."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._offset = self._read_offset()
+
+    def take(self) -> float:
+        """Seconds by which the clock has jumped since the last call, negative if back; 0: it has not."""
+        before, self._offset = self._offset, self._read_offset()
+        step = self._offset - before
+        return step if abs(step) >= MIN_STEP_SECONDS else 0.0
+
+    def _read_offset(self) -> float:
+        return self._now() - time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -25,7 +25,6 @@ import trio
 
 from novacron import documents
 from novacron.component import (
-    HEALTHY,
     Criticality,
     FileChange,
     Health,
@@ -39,9 +38,10 @@ from novacron.component import (
 from novacron.config.schema import ApiSettings, NetworkSettings, SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import Identity
+from novacron.observe import Gauge
 from novacron.security.access.tokens import Tokens
 from novacron.security.audit.log import AuditLog
-from novacron.security.clock import ClockRecord
+from novacron.security.clock import ClockRecord, ClockSteps
 from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import ModuleOptions
@@ -58,11 +58,17 @@ UPKEEP_INTERVAL = 3600.0
 of the clock fresh enough."""
 FILES_INTERVAL = 60.0
 """Seconds between looks at whether somebody else replaced the certificate: one ``stat``."""
+STEP_REPORT_SECONDS = 3600.0
+"""How long status, health and metrics show a step of the clock."""
 
 _ABANDONED = 3600.0
 """Seconds after which a temporary file has no writer any more."""
 
 _LOG = logging.getLogger("novacron.security")
+_CLOCK_STEP = Gauge(
+    "novacron_clock_step_seconds",
+    "The latest jump of the host's clock within an hour, negative if back; 0 for none.",
+)
 
 
 class Security(ObservableComponent, ReloadableComponent):
@@ -106,7 +112,15 @@ class Security(ObservableComponent, ReloadableComponent):
         self.tokens = Tokens(directory, now=now)
         self.audit = AuditLog.of(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)
+        self._steps = ClockSteps(now)
+        self._step_reported_until = 0.0
         self._warned: set[str] = set()
+        self._standing: dict[str, str] = {}
+        """Warnings that end with their cause, by subject."""
+        self._set_back_warning = ""
+        self._was_invalid = False
+        self._upkeep_due = 0.0
+        self._upkeep_wanted = trio.Event()
         self._upkeep_failure = ""
         self._master_key_stamp: documents.Stamp | None = None
         self._opened = False
@@ -132,6 +146,9 @@ class Security(ObservableComponent, ReloadableComponent):
         node_id = str(self._identity.node_id)
         made, warnings = await trio.to_thread.run_sync(self._open, node_id)
         self._warn(warnings)
+        self._set_warning("set back", self._set_back_warning)
+        self._set_warning("expiry", self.certificates.expiry_warning)
+        self._upkeep_due = trio.current_time() + UPKEEP_INTERVAL
         self._opened = True
         if made:
             _LOG.info(
@@ -198,12 +215,14 @@ class Security(ObservableComponent, ReloadableComponent):
                 "runbook clock-set-back",
                 key="security.clock_tolerance",
             ) from exc
+        self._set_back_warning = ""
         if behind > self._settings.clock_tolerance:
-            warnings.append(
+            self._set_back_warning = (
                 f"The clock was set back: it is {_duration(behind)} behind the newest time this "
                 "node has seen. Tokens and certificates live longer than they should until it is "
                 "right; set it with timedatectl, and see the runbook clock-set-back."
             )
+            warnings.append(self._set_back_warning)
         made, more = self.tokens.open_blocking()
         warnings += more
         warnings += self.audit.open_blocking()
@@ -222,23 +241,69 @@ class Security(ObservableComponent, ReloadableComponent):
             self._boot_recorded.set()
 
     async def _upkeep(self, path: Path) -> None:
-        due = trio.current_time() + UPKEEP_INTERVAL
         seen = documents.stamp(path)
         with self._upkeep_scope:
             async with self._busy:
                 await self._settle()
             while True:
-                await trio.sleep(FILES_INTERVAL)
+                with trio.move_on_after(FILES_INTERVAL):
+                    await self._upkeep_wanted.wait()
+                self._check_clock()
+                self._upkeep_wanted = trio.Event()
+                if self.audit.failure:
+                    async with self._busy:
+                        await self.audit.retry()
                 with contextlib.suppress(AuditUnavailableError):  # health says it
                     await self.audit.flush_denials()
                 present = documents.stamp(path)
-                if present != seen or trio.current_time() >= due:
+                # After a failure each time: half of what was replaced may have been there.
+                troubled = self._upkeep_failure or self._was_invalid
+                if troubled or present != seen or trio.current_time() >= self._upkeep_due:
+                    self._upkeep_due = trio.current_time() + UPKEEP_INTERVAL
                     async with self._busy:
                         await self.look_after()
                     seen = present
-                    # Half of what was replaced may have been there: looked at again soon.
-                    wait = FILES_INTERVAL if self._upkeep_failure else UPKEEP_INTERVAL
-                    due = trio.current_time() + wait
+
+    def _check_clock(self) -> None:
+        """Report a step of the clock, and start the upkeep when the certificate turns invalid or valid.
+
+        Health checks call it, so it needs no timer of its own.
+        """
+        step, invalid = self._steps.take(), bool(self._invalid_certificate())
+        if step:
+            message = (
+                f"The host's clock jumped {_duration(abs(step))} {'ahead' if step > 0 else 'back'}, to "
+                f"{documents.to_text(self.now())}. Check it with timedatectl; see the runbook "
+                "clock-set-back."
+            )
+            _LOG.warning("%s", message, extra={"step_seconds": round(step)})
+            self._set_warning("step", message)
+            self._step_reported_until = trio.current_time() + STEP_REPORT_SECONDS
+            _CLOCK_STEP.set(round(step))
+        elif trio.current_time() >= self._step_reported_until:
+            self._set_warning("step", "")
+            _CLOCK_STEP.set(0)
+        if self.clock.behind() <= self._settings.clock_tolerance:
+            self._set_warning("set back", "")
+        if invalid != self._was_invalid:
+            self._was_invalid, self._upkeep_due = invalid, 0.0
+            self._upkeep_wanted.set()
+
+    def _invalid_certificate(self) -> str:
+        """Why TLS does not accept this node's certificate now; empty if it does."""
+        material, now = self.certificates.material, self.now()
+        if now < material.not_before:
+            return (
+                f"the node's certificate is not valid before {documents.to_text(material.not_before)}: "
+                "the host's clock is behind, or the issuer's was ahead; see the runbook clock-set-back"
+            )
+        for whose, end in (("node's", material.not_after), ("CA's", material.ca_not_after)):
+            if now >= end:
+                return (
+                    f"the {whose} certificate expired {_duration(now - end)} ago; see the runbook "
+                    "expired-certificate"
+                )
+        return ""
 
     async def look_after(self) -> None:
         """Rotate, renew and record whatever is due. A failure is reported and tried again."""
@@ -247,8 +312,10 @@ class Security(ObservableComponent, ReloadableComponent):
             if rotated is not None:
                 await self.record("key.rotate", f"key:{rotated}")
             await self.renew_certificate(force=False)
-            await trio.to_thread.run_sync(self.clock.advance)
-            await trio.to_thread.run_sync(self.audit.prune_blocking)
+            # A clock that has just jumped may be wrong, and neither of these can be undone.
+            if not self._standing.get("step"):
+                await trio.to_thread.run_sync(self.clock.advance)
+                await trio.to_thread.run_sync(self.audit.prune_blocking)
             await self._settle()
         except Exception as exc:
             before, self._upkeep_failure = self._upkeep_failure, str(exc) or type(exc).__name__
@@ -337,6 +404,7 @@ class Security(ObservableComponent, ReloadableComponent):
             lambda: self.certificates.examine(force=force)
         )
         self._warn(warnings)
+        self._set_warning("expiry", self.certificates.expiry_warning)
         if material is None:
             return False
         self.certificates.adopt(material)
@@ -357,18 +425,25 @@ class Security(ObservableComponent, ReloadableComponent):
                 self._warned.add(warning)
                 self._node.warn(warning)
 
+    def _set_warning(self, subject: str, warning: str) -> None:
+        """Replace the warning about *subject*; an empty one withdraws it."""
+        before, self._standing[subject] = self._standing.get(subject), warning
+        if before and before != warning:
+            self._warned.discard(before)
+            self._node.withdraw_warning(before)
+        if warning:
+            self._warn([warning])
+
     async def health_check(self, depth: HealthDepth) -> Health:
         if not self._opened:
             return Health(HealthState.UNKNOWN, "not started")
-        left = self.certificates.material.not_after - self.now()
-        if left <= 0:
+        self._check_clock()
+        if self.audit.failure:
+            self._upkeep_wanted.set()
+        if invalid := self._invalid_certificate():
             # Not unhealthy: that would have the node restarted, which renews nothing, and end the
             # sessions that still work.
-            return Health(
-                HealthState.DEGRADED,
-                f"the node's certificate expired {_duration(-left)} ago; see the runbook "
-                "expired-certificate",
-            )
+            return Health(HealthState.DEGRADED, invalid)
         if self.audit.failure:
             return Health(
                 HealthState.DEGRADED,
@@ -377,7 +452,8 @@ class Security(ObservableComponent, ReloadableComponent):
             )
         if self._upkeep_failure:
             return Health(HealthState.DEGRADED, self._upkeep_failure)
-        return HEALTHY
+        # A step may be the correction, and nothing serves worse for it.
+        return Health(HealthState.HEALTHY, self._standing.get("step", ""))
 
     def statistics(self) -> Mapping[str, Any]:
         if not self._opened:

@@ -6,6 +6,7 @@ import errno
 from pathlib import Path
 from typing import ClassVar
 
+from novacron.durable import DANGLING_LINK_REMEDY, dangling_link
 from novacron.errors import (
     ConflictError,
     DeniedError,
@@ -184,6 +185,8 @@ def storage_failure(what: str, path: Path, error: OSError) -> StorageFailedError
     why, remedy = _STORAGE_REMEDIES.get(
         error.errno or 0, (error.strerror or type(error).__name__, "look at the path and its owner")
     )
+    if isinstance(error, FileExistsError | FileNotFoundError) and (link := dangling_link(path)):
+        why, remedy = link, DANGLING_LINK_REMEDY
     return StorageFailedError(
         f"cannot {what} {path}", why=why, remedy=remedy, key="system.data_dir"
     )

@@ -67,6 +67,7 @@ SERIES = {
     'novacron_vm_replica_timestamp_seconds{vm="db"}': [0 if t in TROUBLE else t for t in TIMES],
     'novacron_vm_replica_interval_seconds{vm="web"}': gauge(300, 300),
     'novacron_vm_replica_interval_seconds{vm="db"}': gauge(60, 60),
+    "novacron_clock_step_seconds": gauge(0, -7200),
     "novacron_database_away": gauge(0, 1),
     "novacron_certificate_expiry_timestamp_seconds": gauge(9e6, 2e5),
     'novacron_alert_deliveries_total{receiver="mail",outcome="failed"}': counter(1),

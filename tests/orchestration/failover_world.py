@@ -208,7 +208,7 @@ class SimulatedNode:
         self.records.pop(id, None)
         self.marks.discard(id)
 
-    def noticed(self, lost, doubtful):
+    def noticed(self, lost, doubtful, removed):
         pass
 
     def paused(self, *, away):

@@ -34,6 +34,9 @@ class StandInNode:
     def warn(self, message: str) -> None:
         self.said.append(message)
 
+    def withdraw_warning(self, message: str) -> None:
+        self.said.remove(message)
+
 
 def make_security(
     root: Path, node_id: str = NODE_ID, **settings: Any

@@ -19,7 +19,7 @@ from novacron.data_directory import DataDirectory
 from novacron.security import Security
 from novacron.security.audit.log import AuditLog
 from novacron.security.clock import ClockRecord
-from novacron.security.component import FILES_INTERVAL, UPKEEP_INTERVAL
+from novacron.security.component import FILES_INTERVAL, STEP_REPORT_SECONDS, UPKEEP_INTERVAL
 from novacron.security.errors import ClockSetBackError, StorageFailedError
 from tests.security.stand_ins import StandInNode, make_security, verified
 
@@ -136,6 +136,59 @@ async def test_a_clock_set_back_a_little_is_a_warning(tmp_path: Path, wall: Wall
     (said,) = node.said
     assert said.startswith("The clock was set back: it is 2 days behind the newest time")
     assert "clock-set-back" in said
+
+
+async def test_the_warning_of_a_clock_set_back_ends_when_time_has_caught_up(
+    tmp_path: Path, wall: WallClock
+) -> None:
+    async with running(tmp_path):
+        wall.time += DAY
+    wall.time -= DAY
+    async with running(tmp_path) as (security, node):
+        (set_back,) = node.said
+        wall.time += DAY
+        await health(security)
+        assert set_back not in node.said
+
+
+async def test_a_corrected_clock_is_reported_and_the_certificates_are_mended(
+    tmp_path: Path, wall: WallClock, mock_clock: MockClock
+) -> None:
+    async with running(tmp_path) as (security, node):
+        before = security.certificates.material
+        wall.time -= 2 * 3600
+        assert await health(security) is HealthState.DEGRADED
+        await eventually(lambda: "certificate.renew" in actions(security))
+        found = await security.health_check(HealthDepth.SHALLOW)
+        assert (found.state, [found.message]) == (HealthState.HEALTHY, node.said)
+        assert "2 hours back" in found.message
+        after = security.certificates.material
+        assert after.not_before < wall.time
+        assert after.not_after >= before.not_after - 1
+        assert after.authorities == before.authorities
+        assert after.ca_not_after > before.ca_not_after
+        mock_clock.jump(STEP_REPORT_SECONDS)
+        assert (await security.health_check(HealthDepth.SHALLOW)).message == ""
+        assert node.said == []
+    async with running(tmp_path) as (security, _):
+        assert security.certificates.material.serial == after.serial
+
+
+async def test_a_quiet_node_is_healthy_again_once_its_audit_log_can_be_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(AuditLog, "_append", full)
+    async with running(tmp_path) as (security, _):
+        assert await health(security) is HealthState.DEGRADED
+        monkeypatch.undo()
+        with trio.fail_after(120):
+            while await health(security) is not HealthState.HEALTHY:
+                await trio.sleep(0.01)
+    assert actions(security) == ["audit.resumed", "node.stop"]
+    assert verified(security.audit).ok
 
 
 async def test_a_clock_within_its_tolerance_is_nothing_to_talk_about(

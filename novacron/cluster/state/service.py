@@ -363,6 +363,7 @@ class Service:
                     with trio.fail_after(ANSWER_SECONDS):
                         standing = await self.voter.member.standing()
                     self._serves, self._revision = standing.leader != 0, standing.revision
+                    self._found_failure = ""
                     await look_after(self.voter, standing)
                 except (StateError, trio.TooSlowError) as exc:
                     self._serves, self._revision = False, 0

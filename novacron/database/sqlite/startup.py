@@ -45,7 +45,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
     closed_on_error,
 )
-from novacron.durable import fsync_directory, make_directory
+from novacron.durable import DANGLING_LINK_REMEDY, dangling_link, fsync_directory, make_directory
 from novacron.errors import DatabaseError
 from novacron.record import Record
 from novacron.units import MIB, NodeId
@@ -267,6 +267,13 @@ def file_errors(path: Path) -> Iterator[None]:
             raise _full(path) from error
         if error.errno == errno.EROFS:
             raise _read_only(path) from error
+        if link := dangling_link(path):
+            raise DatabaseUnavailableError(
+                f"the database {path} cannot be opened",
+                why=link,
+                remedy=DANGLING_LINK_REMEDY,
+                key="database.path",
+            ) from error
         why = error.strerror or str(error)
         raise DatabaseUnavailableError(
             f"the database {path} cannot be opened",

@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 
 from novacron.component import Announcer, Criticality, NodeView, Phase
-from novacron.durable import remove_durably, write_atomically
+from novacron.durable import dangling_link, remove_durably, write_atomically
 from novacron.errors import BootError, InvalidError
 from novacron.node.ready.jobs import BackgroundJobs
 from novacron.node.ready.system_health import SystemHealth
@@ -37,7 +37,7 @@ class ReadyFile:
             return
         directory, why = self.path.parent, ""
         if not directory.is_dir():
-            why = f"there is no directory {directory}"
+            why = dangling_link(directory) or f"there is no directory {directory}"
         elif not os.access(directory, os.W_OK | os.X_OK):
             why = f"this user may not write to {directory}"
         elif self.path.is_dir():

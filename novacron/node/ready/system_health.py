@@ -15,6 +15,8 @@ from novacron.component import (
 )
 from novacron.errors import BootError, TransientError
 
+RECHECK_SECONDS = 10.0
+
 
 class SystemUnhealthyError(BootError, TransientError):
     """A critical component started, but fails its deep check."""
@@ -47,7 +49,16 @@ class SystemHealth(Component):
                     why=answer.message,
                     remedy=f"see what {status.name} logs",
                 )
-            self._node.warn(f"{status.name} is not healthy: {answer.message}")
+            warning = f"{status.name} is not healthy: {answer.message}"
+            self._node.warn(warning)
+            nursery.start_soon(self._withdraw_when_healthy, status.name, warning)
+
+    async def _withdraw_when_healthy(self, name: str, warning: str) -> None:
+        while True:
+            await trio.sleep(RECHECK_SECONDS)
+            if all(entry["name"] != name for entry in self._node.degraded()):
+                self._node.withdraw_warning(warning)
+                return
 
     async def shutdown(self) -> None:
         """Holds nothing."""

@@ -51,8 +51,11 @@ class Hosted(Protocol):
         """End it at once, and forget it but for its disks: another node has it."""
         ...
 
-    def noticed(self, lost: Collection[str], doubtful: Collection[str]) -> None:
-        """These nodes are *lost*; the *doubtful* ones may be, and nothing is taken from them."""
+    def noticed(
+        self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
+    ) -> None:
+        """These nodes are *lost*; the *doubtful* ones may be, and nothing is taken from them. The
+        *removed* ones are no members any more, and their silence is no news."""
         ...
 
     def paused(self, *, away: bool) -> None:

@@ -76,6 +76,7 @@ class Failover:
         self.why_not = why_not
         self._now = now
         self._heart = Heart(store, node, self._fenced, now)
+        self._removed = removed
         self.lookout = Lookout(store, node, now, removed)
         self._owners = Owners(store, node, OWNER)
         self._reclaim = Reclaim(store, node, hosted, OWNER, now, vm_has_left)
@@ -440,7 +441,7 @@ class Failover:
         """Look at the other nodes, and take what is for this one to run."""
         await self.lookout.look()
         lost = self.lookout.lost() - {self._node}
-        self._hosted.noticed(lost, self.lookout.doubtful())
+        self._hosted.noticed(lost, self.lookout.doubtful(), self._removed())
         if self._has_left:
             return
         if not self.holds() or (not lost and self._now() - self._surveyed < SURVEY):

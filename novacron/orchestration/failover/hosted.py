@@ -190,11 +190,13 @@ class HostedMachines:
         running = [id for id in ids if self.runs(id)]
         return await self._hypervisor.watch(running, until) if running else ()
 
-    def noticed(self, lost: Collection[str], doubtful: Collection[str]) -> None:
+    def noticed(
+        self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
+    ) -> None:
         now = dict.fromkeys(lost, "lost") | dict.fromkeys(doubtful, "in doubt")
         for node in now.keys() | self._noticed.keys():
             state = now.get(node, "back")
-            if state == self._noticed.get(node):
+            if state == self._noticed.get(node) or node in removed:
                 continue
             name = self._catalog.name_of(node)
             self._events.publish("node", node, name, state=state)

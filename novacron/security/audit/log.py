@@ -182,6 +182,17 @@ class AuditLog:
         if pending.error is not None:
             self._refused(pending.error)
 
+    async def retry(self) -> None:
+        """After a failure, write a record of the log's own, so that :attr:`failure` ends with its cause
+        also on a node that has nothing to record. Raises nothing."""
+        import trio
+
+        if self._turn is None:
+            self._turn = trio.Lock()
+        async with self._turn:
+            if self.failure:
+                await trio.to_thread.run_sync(self._write, [])
+
     async def append_denied(
         self,
         action: str,
@@ -302,6 +313,7 @@ class AuditLog:
                 entries = [pending.entry for pending in batch]
                 if self._lost:
                     entries.insert(0, self._event("audit.lost", {"records": self._lost}))
+                entries = entries or [self._event("audit.resumed", {"after": self.failure})]
                 before = self._position.path if self._position else None
                 self._append(entries)
                 self._lost = 0

@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from pathlib import Path
 
+from novacron.durable import dangling_link
 from novacron.security.errors import SecretReferenceError
 from novacron.text import as_utf8
 
@@ -159,7 +160,7 @@ def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
     except FileNotFoundError as exc:
         raise SecretReferenceError(
             f"cannot read the secret file {path}",
-            why="there is no such file",
+            why=dangling_link(path) or "there is no such file",
             remedy="restore it, or correct the reference",
             key=key,
         ) from exc

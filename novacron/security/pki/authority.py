@@ -93,7 +93,12 @@ class Authority:
         """A new certificate of the present key in place of the one that ends."""
         with held(self.lock_path):
             current, bundle = self.certificate(), self.bundle()
-            made = self.self_signed(self._open_key(), current.subject, now, backdate)
+            # Also after the clock went back it must end later, or other nodes would not take it.
+            min_end = current.not_valid_after_utc.timestamp() + 1
+            early = now < current.not_valid_before_utc.timestamp()
+            made = self.self_signed(
+                self._open_key(), current.subject, now, backdate, min_end if early else 0.0
+            )
             if bundle is None:
                 write_file(self.path, made.encode(), mode=0o644)
                 return made.encode()
@@ -210,10 +215,15 @@ class Authority:
         return signed.public_bytes(serialization.Encoding.PEM)
 
     def self_signed(
-        self, key: ec.EllipticCurvePrivateKey, name: x509.Name, now: float, backdate: float
+        self,
+        key: ec.EllipticCurvePrivateKey,
+        name: x509.Name,
+        now: float,
+        backdate: float,
+        min_end: float = 0.0,
     ) -> str:
         """A certificate for an authority with *key*, as PEM."""
-        end = now + self._days * _DAY
+        end = max(min_end, now + self._days * _DAY)
         return as_pem(
             _signed(_as_authority(name), key.public_key(), key, now - backdate, end)
         ).decode()

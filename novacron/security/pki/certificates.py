@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from novacron.security.pki.joined_material import JoinedMaterial
     from novacron.security.pki.outside_material import OutsideMaterial
+    from novacron.security.pki.own_material import OwnMaterial
 
 _EXPIRY = Gauge(
     "novacron_certificate_expiry_timestamp_seconds",
@@ -155,7 +156,10 @@ class Certificates:
         """
         source = self._opened_source()
         current = self.material
-        found = source.material(force=force)
+        if not force and source.kind == "own" and self._now() < current.not_before:
+            found = cast("OwnMaterial", source).backdated(current)
+        else:
+            found = source.material(force=force)
         changed = found.digest != current.digest
         return (found if changed else None), self._take_warnings()
 
@@ -204,6 +208,11 @@ class Certificates:
         if self._material is None:
             raise CertificateError("cannot use the node's certificate", why="it is not loaded")
         return self._material
+
+    @property
+    def expiry_warning(self) -> str:
+        """Empty unless the certificate, when last examined, was near its end and not renewed."""
+        return self._opened_source().expiry_warning
 
     @property
     def holds_authority(self) -> bool:

@@ -108,20 +108,23 @@ class JoinedMaterial(MaterialSource):
             )
         data, ca_data = self._read(self.path), self._read(self.authority_path)
         found = self._recorded(data, ca_data) or self._examine(data, ca_data)
+        warning = ""
         if self.now() > found.not_after - self._window(found) / 2:
             # Half of the time to renew it has passed, and nobody would.
-            self.warnings.append(
+            warning = (
                 f"The node's certificate expires at {documents.to_text(found.not_after)}, and no peer "
                 "has renewed it yet: a node with the CA key has to be reached, by way of network.seeds."
             )
+        self._warn_of_expiry(warning)
         return found
 
     def due(self, material: Material) -> float:
         """When a new certificate is to be asked for, in seconds since the epoch; at once where
-        names are missing, or another authority issues by now. The window is counted from the
-        certificate's own validity, which is the authority's to choose."""
+        names are missing, another authority issues by now, or it is not valid yet. The window is
+        counted from the certificate's own validity, which is the authority's to choose."""
         missing = set(self.wanted) - set(material.names) - set(self.joined.left_out)
-        if missing or material.issuer != material.authorities[0]:
+        early = self.now() < material.not_before
+        if missing or early or material.issuer != material.authorities[0]:
             return 0.0
         return material.not_after - self._window(material)
 

@@ -80,6 +80,8 @@ class MaterialSource(ABC):
         self.renew_before = settings.renew_before_days * _DAY
         self.warnings: list[str] = []
         """Sentences for the operator that :meth:`material` has added."""
+        self.expiry_warning = ""
+        """The one among them that holds until the certificate is replaced."""
 
     @abstractmethod
     def material(self, *, force: bool = False) -> Material:
@@ -87,6 +89,12 @@ class MaterialSource(ABC):
 
     def close(self) -> None:  # noqa: B027
         """Release what :meth:`material` has opened; most sources open nothing."""
+
+    def _warn_of_expiry(self, warning: str) -> None:
+        """*warning* is empty where the certificate has time enough."""
+        self.expiry_warning = warning
+        if warning:
+            self.warnings.append(warning)
 
     # --- The record of what was checked ---------------------------------------------------------
 

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from novacron import documents
+from novacron.durable import dangling_link
 from novacron.security.errors import CertificateError
 from novacron.security.keys.references import read_secret, secret_path
 from novacron.security.pki.material import Material, MaterialSource
@@ -26,11 +27,13 @@ class OutsideMaterial(MaterialSource):
         if found is None:
             self._examine(*files)
             found = self._record(*files)
+        warning = ""
         if self.now() > found.not_after - self.renew_before:
-            self.warnings.append(
+            warning = (
                 f"The certificate {self.path} expires at {documents.to_text(found.not_after)}; "
                 "replace the file, the node takes the new one without a restart."
             )
+        self._warn_of_expiry(warning)
         key_path = self._key_path(self.settings.private_key or "", files[2], found.digest)
         return found._replace(private_key=key_path)
 
@@ -106,7 +109,7 @@ def _read(path: Path, key: str) -> bytes:
     except OSError as exc:
         raise CertificateError(
             f"cannot read the certificate {path}",
-            why=exc.strerror or type(exc).__name__,
+            why=dangling_link(path) or exc.strerror or type(exc).__name__,
             remedy="correct the path, or make the file readable for the user the node runs as",
             key=key,
         ) from exc

@@ -60,12 +60,21 @@ class OwnMaterial(MaterialSource):
                 return found
         return self._examine(now, force)
 
-    def _examine(self, now: float, force: bool) -> Material:
+    def backdated(self, present: Material) -> Material:
+        """New material in place of *present*, which is not valid yet since the clock went back.
+
+        Nothing tells which of the two times was the wrong one, so it is valid at both.
+        """
+        now = self.now()
+        return self._examine(now, True, (present.not_after - now) / _DAY)
+
+    def _examine(self, now: float, force: bool, min_days: float = 0.0) -> Material:
         from novacron.security.pki.authority import Authority
         from novacron.security.pki.inspection import load_certificates
 
         authority = Authority(self.directory, self._keyring, self.settings.ca_days)
-        days, backdate = self.settings.certificate_days, self.settings.clock_tolerance
+        days = max(min_days, self.settings.certificate_days)
+        backdate = self.settings.clock_tolerance
         ca_data = authority.ensure(self.node_id, now, self.renew_before, backdate, force=force)
         roots = load_certificates(ca_data, str(authority.path), "security.ca_days")
         with disk_errors("read", self.path):

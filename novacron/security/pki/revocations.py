@@ -254,8 +254,10 @@ class Revocations:
             if found is None:
                 try:
                     found = check_list(data, self._roots())
-                finally:
+                except BaseException:
+                    # A bad list is not read again; a good one that cannot be recorded is.
                     self._stamp = stamp
+                    raise
                 self._record(found)
             newer = found.number > self.current.number
             if newer:

@@ -149,6 +149,7 @@ class Pools:
                 why = "vm.shared_pools names it, but vm.pools does not"
                 self._misconfigured.append(_unusable(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
+        self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
         self._status_changed = trio.Event()
         self._limiters = {name: trio.CapacityLimiter(2) for name in self._pools}
@@ -184,15 +185,27 @@ class Pools:
 
         async def prepare_one(pool: Pool) -> None:
             try:
-                if pool.name == LOCAL or (await self.refresh(pool)).state != "new":
-                    await self.check(pool)
+                await self._check_unless_new(pool)
             except VmUnavailableError as exc:
                 problems.append(exc)
+                self.unusable_at_start[pool.name] = exc
 
         async with trio.open_nursery() as nursery:
             for pool in self._pools.values():
                 nursery.start_soon(prepare_one, pool)
         return problems
+
+    async def wait_usable(self, name: str) -> None:
+        """Return once what :meth:`prepare` found wrong with this pool has ended. Needs :meth:`monitor`."""
+        while True:
+            await self.wait_available([name])
+            with contextlib.suppress(VmUnavailableError):
+                return await self._check_unless_new(self._pools[name])
+            await trio.sleep(PEER_POLL_INTERVAL_SECONDS)
+
+    async def _check_unless_new(self, pool: Pool) -> None:
+        if pool.name == LOCAL or (await self.refresh(pool)).state != "new":
+            await self.check(pool)
 
     # --- The last known state: no I/O ------------------------------------------------------------
 
