@@ -66,7 +66,7 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
     try:
         path.mkdir(mode, exist_ok=True)
     except FileExistsError:
-        _refuse_dangling_link(path)
+        refuse_dangling_link(path)
         raise
 
 
@@ -86,7 +86,8 @@ def dangling_link(path: Path) -> str:
     return ""
 
 
-def _refuse_dangling_link(path: Path) -> None:
+def refuse_dangling_link(path: Path) -> None:
+    """Raises FileExistsError with the clause of :func:`dangling_link`, if there is one."""
     if why := dangling_link(path):
         raise FileExistsError(errno.EEXIST, why, str(path))
 
@@ -113,7 +114,7 @@ def check_directory(directory: Path) -> None:
     Raises:
       OSError: what would keep it from that, with the place as its ``filename``.
     """
-    _refuse_dangling_link(directory)
+    refuse_dangling_link(directory)
     place = next(path for path in (directory, *directory.parents) if path.exists())
     code = 0
     if not place.is_dir():

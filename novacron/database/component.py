@@ -26,7 +26,7 @@ from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.engine import COMPONENT, Dependencies, Engine
 from novacron.database.store import DatabaseUnavailableError, Store
-from novacron.durable import check_directory
+from novacron.durable import check_directory, refuse_dangling_link
 from novacron.environment import Identity
 from novacron.security import Security
 
@@ -93,6 +93,7 @@ class Database(PatientComponent, ObservableComponent):
         from novacron.database.sqlite.startup import file_errors
 
         with file_errors(self.path):
+            refuse_dangling_link(self.path)
             check_directory(self.path.parent)
 
     async def initialize(self, nursery: trio.Nursery) -> None:

@@ -33,6 +33,7 @@ class Ml(Announcer):
     def __init__(self, data: DataDirectory, node: NodeView, dwcp: Dwcp | None) -> None:
         self._data = data
         self._node = node
+        self._warnings: set[str] = set()
         self._dwcp = dwcp
         self._ready = trio.Event()
         self._opening = trio.Lock()
@@ -55,7 +56,11 @@ class Ml(Announcer):
     def _assemble(self) -> Engine:
         from novacron.ml.engine import Engine
 
-        return Engine(self._data.models, self._node.warn, self._dwcp)
+        return Engine(self._data.models, self._warn, self._dwcp)
+
+    def _warn(self, warning: str) -> None:
+        self._warnings.add(warning)
+        self._node.warn(warning)
 
     async def _run(self) -> None:
         await self._ready.wait()
@@ -63,7 +68,11 @@ class Ml(Announcer):
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """A node without a model does all that it does with one, so it stays healthy."""
-        return Health(HealthState.HEALTHY, self._engine.troubles() if self._engine else "")
+        troubles = self._engine.troubles() if self._engine else ""
+        # A damaged model has been replaced.
+        while self._engine and not troubles and self._warnings:
+            self._node.withdraw_warning(self._warnings.pop())
+        return Health(HealthState.HEALTHY, troubles)
 
     async def shutdown(self) -> None:
         """Nothing is open."""

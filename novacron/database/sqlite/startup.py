@@ -45,7 +45,13 @@ from novacron.database.store import (
     DatabaseUnavailableError,
     closed_on_error,
 )
-from novacron.durable import DANGLING_LINK_REMEDY, dangling_link, fsync_directory, make_directory
+from novacron.durable import (
+    DANGLING_LINK_REMEDY,
+    dangling_link,
+    fsync_directory,
+    make_directory,
+    refuse_dangling_link,
+)
 from novacron.errors import DatabaseError
 from novacron.record import Record
 from novacron.units import MIB, NodeId
@@ -105,6 +111,8 @@ def _open(plan: Plan) -> Opening:
     created = False
     for _ in range(3):
         if not path.exists():
+            # Or an empty database would replace the link to one on a disk that is not mounted.
+            refuse_dangling_link(path)
             _create(plan, notices)
             created = True
         _check_access(path)

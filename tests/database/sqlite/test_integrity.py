@@ -27,6 +27,16 @@ def file_of(root: Path) -> Path:
     return DataDirectory(root).database / "novacron.db"
 
 
+def test_a_link_to_a_disk_that_is_not_mounted_is_not_replaced_by_an_empty_database(
+    root: Path,
+) -> None:
+    file_of(root).unlink()
+    file_of(root).symlink_to(root / "disk" / "novacron.db")
+    with pytest.raises(DatabaseUnavailableError, match="is a symbolic link to"):
+        open_and_close(root)
+    assert file_of(root).is_symlink()
+
+
 @pytest.fixture
 def backed_up(root: Path) -> Path:
     """Like root, with a backup of the database, after which one more row was written."""

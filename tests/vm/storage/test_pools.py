@@ -7,6 +7,7 @@ import threading
 from pathlib import Path
 
 import pytest
+import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import encode_identity
@@ -82,6 +83,9 @@ async def test_a_pool_that_is_missing_is_reported_and_the_others_work(
         await pools.require(pools.get("gone"), 1, "x")
     (tmp_path / "gone").mkdir()  # mounted since
     await pools.require(pools.get("gone"), 1, "x")
+    assert pools.unusable_at_start.keys() == {"gone", "file", "relative"}
+    with trio.fail_after(120):
+        await pools.wait_usable("gone")
 
 
 async def test_an_unknown_pool_is_answered_with_those_that_there_are(
