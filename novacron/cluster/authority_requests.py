@@ -96,6 +96,7 @@ class AuthorityRequests:
             if material.serial != serial:
                 serial, spread = material.serial, random()
                 backoff = Backoff(RETRY, random)
+            met = self._met  # Now: what happens during a renewal that fails must count too.
             due = joined.due(material)
             if due > 0:
                 due += spread * JITTER * max(0.0, material.not_after - due)
@@ -110,7 +111,7 @@ class AuthorityRequests:
                 else:
                     continue
             with trio.move_on_after(wait):
-                await self._met.wait()
+                await met.wait()
 
     async def renew(self) -> None:
         """Have a peer issue a new certificate, and take it into use.

@@ -513,6 +513,7 @@ class Trust(ObservableComponent):
             data = await session.request(messages.AUTHORITY, b"", within=ASK_TIMEOUT)
             newer = await trio.to_thread.run_sync(joined.install_authority, data)
         if newer:
+            self._wake()  # A renewal may have failed for the dates of the one before.
             await self._security.renew_certificate(force=False)
             self._tell_all(but=session)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -19,6 +20,7 @@ from novacron.errors import NovaCronError
 from novacron.network.errors import RequestFailedError
 from novacron.protocol.frames import encode_payload
 from novacron.security.errors import PeerRejectedError
+from novacron.security.pki.authority_copy import AuthorityCopy
 from novacron.security.pki.inspection import load_certificates
 from tests.cluster.cluster import TrustNode
 from tests.network.conftest import until
@@ -220,6 +222,23 @@ async def test_a_certificate_that_is_due_is_renewed_by_itself(tmp_path: Path) ->
         third.security.certificates._names = (*third.security.certificates._names, "c.example")
         await third.start(nursery, second)
         await until(lambda: "c.example" in third.security.certificates.material.names)
+
+
+async def test_a_voter_whose_certificate_is_not_valid_yet_issues_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with chain(tmp_path) as ((first, second, third), _):
+        voter, authority = second.security, first.security.issuer().authority
+        (hash,) = authority.hashes()
+        copy = AuthorityCopy(second.directory, voter.keyring, 1)
+        copy.write_key(copy.successor_path(hash), authority.key_of(hash))
+        ahead = time.time
+        monkeypatch.setattr(time, "time", lambda: ahead() - 7200)
+        for node in (first, second, third):
+            health = await node.security.health_check(HealthDepth.SHALLOW)
+            assert health.state is HealthState.DEGRADED
+        await until(lambda: voter.certificates.material.not_before < time.time())
+        assert third.trust.statistics()["renewal_attempts"] == 0
 
 
 async def test_a_renewal_that_nobody_grants_says_who_was_asked_and_is_no_alarm_at_first(

@@ -232,16 +232,6 @@ def test_a_name_in_another_spelling_is_not_asked_for_for_ever(
     assert mine.joined.due(mine.material) > holder.clock.time
 
 
-def test_a_certificate_that_is_not_valid_yet_is_due_at_once(tmp_path: Path, holder: Holder) -> None:
-    directory = prepared(tmp_path / "node")
-    grant_to(holder, directory)
-    join_journal.finish(directory)
-    mine = opened(directory, holder)
-    assert mine.joined is not None
-    holder.clock.time -= SECONDS_A_DAY
-    assert mine.joined.due(mine.material) == 0
-
-
 def test_names_that_no_certificate_can_have_are_refused_before_anything_is_sent(
     tmp_path: Path,
 ) -> None:

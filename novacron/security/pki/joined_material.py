@@ -120,10 +120,11 @@ class JoinedMaterial(MaterialSource):
 
     def due(self, material: Material) -> float:
         """When a new certificate is to be asked for, in seconds since the epoch; at once where
-        names are missing, another authority issues by now, or it is not valid yet. The window is
-        counted from the certificate's own validity, which is the authority's to choose."""
+        names are missing, another authority issues by now, or a voter's is not valid yet. The window
+        is counted from the certificate's own validity, which is the authority's to choose."""
         missing = set(self.wanted) - set(material.names) - set(self.joined.left_out)
-        early = self.now() < material.not_before
+        # Only with the CA key: a peer renews no certificate that is not valid by its own clock.
+        early = self.now() < material.not_before and key_files.copies(self.directory)
         if missing or early or material.issuer != material.authorities[0]:
             return 0.0
         return material.not_after - self._window(material)
