@@ -21,6 +21,7 @@ from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.metrics.troubles import TroubleMetrics
 from novacron.orchestration.metrics.usage import Usage
 from novacron.orchestration.migration.destination import MigrationDestination
+from novacron.orchestration.migration.history import HistoryCarrier
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
@@ -209,6 +210,10 @@ class Parts:
             peers,
             self.fence,
         )
+        self.usage = Usage(self.power, data.root / "vm" / "usage")
+        self.history = HistoryCarrier(
+            self.inventory, self.hypervisor, self.power, self.usage, self.replication_status, peers
+        )
         self.migration = MigrationSource(
             self.inventory,
             self.pools,
@@ -220,6 +225,7 @@ class Parts:
             self.admission,
             peers,
             self.pool_sharing,
+            self.history,
             node_name,
         )
         self.arrivals = MigrationDestination(
@@ -236,7 +242,6 @@ class Parts:
         )
         serve_spec_version(peers)
         self.indexer = ImageIndexer(self.inventory, self.pools, peers)
-        self.usage = Usage(self.power, data.root / "vm" / "usage")
         self.troubles = TroubleMetrics(
             self.events, self.pools, self.inventory, self.tasks, self.power, self.fence
         )
@@ -290,6 +295,8 @@ class Parts:
     async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:
         """Take over the machines that run, and look at the pools. Returns what is wrong with these."""
         await self.power.find(nursery)
+        with contained("restore the history of migrated VMs"):
+            await self.history.restore()
         problems = await self.pools.prepare()
         nursery.start_soon(
             keep_running, "watch the pools", partial(self.pools.monitor, self._pool_changed)

@@ -38,6 +38,8 @@ START_DEADLINE = 30.0
 
 
 HARDWARE = "hardware.json"
+CARRIED = "carried.json"
+"""The history that a migration has brought, until the VM's next QEMU starts."""
 
 
 class Facts(Record):
@@ -306,7 +308,8 @@ def _prepare(directory: Path) -> None:
     """An empty place for the sockets of a QEMU that is about to start. What its console and QEMU said
     before stays."""
     make_directory(directory, 0o770)
-    (directory / freeze.MARKER).unlink(missing_ok=True)
+    for name in (freeze.MARKER, CARRIED):
+        (directory / name).unlink(missing_ok=True)
     for entry in directory.iterdir():
         if entry.is_socket():
             entry.unlink()

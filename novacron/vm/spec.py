@@ -205,6 +205,8 @@ class Vm(VmSpec):
     """Whether it runs, and was changed in what its QEMU takes only when it starts."""
     taken: Taken | None = None
     """How it came here, if so."""
+    earlier_takeover: Annotated[Taken | None, Since(FIRST_SPEC_VERSION)] = None
+    """The last fail-over before a migration. Only shown: :attr:`taken` decides about locks and ownership."""
     move: Move | None = None
     """The last one between nodes, while it matters."""
     generation: Annotated[int, Since(FIRST_SPEC_VERSION)] = 0
@@ -214,6 +216,9 @@ class Vm(VmSpec):
         """Of two nodes that have a record of the VM, the one with the greater generation had it last."""
         # Older releases count none, but note the time of a fail-over.
         return self.generation or (int(self.taken.at * 1000) if self.taken else 0)
+
+    def last_takeover(self) -> Taken | None:
+        return self.taken or self.earlier_takeover
 
     def visible_snapshots(self) -> list[Snapshot]:
         """Its snapshots without the entries of the trash."""

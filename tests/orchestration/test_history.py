@@ -56,3 +56,12 @@ async def test_graphs_begin_anew_after_damage_and_outlive_the_node(
             nursery.cancel_scope.cancel()
         await run.save()
     assert caplog.text.count("graphs begin anew") == 1
+
+
+def test_the_graphs_of_one_vm_fill_those_of_another_node() -> None:
+    source, destination = sampled((0, 1), (300, 2)), sampled((-300, 9), (600, 3))
+    source.add("db", "cpu_percent", 5, NOON)
+    destination.load(source.dump(), "web")
+    destination.add("web", "cpu_percent", 5, NOON + 615)
+    assert shown(destination, "day", NOON + 900) == {-300: 9, 0: 1, 300: 2, 600: 4}
+    assert destination.dump("db") == History().dump()

@@ -220,10 +220,21 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
         a, b, c = [await stack.enter_async_context(host.running()) for host in hosts]
         await create(a, "db", **HOURLY)
         await write(a, "write -P 1 0 1M")
-        assert (await next_round(a))["node"] == "b"
+        before = await next_round(a)
+        assert before["node"] == "b"
+        during_rounds = []
 
+        def note_replica(*place):
+            if place == ("vm.replica", "stream") and c.machines.has("db"):
+                during_rounds.append(state(c, "db")["replica"])
+
+        hosts[0].peers.board.passing = note_replica
         await do(a, a.migration.migrate, MigrateVm(vm="db", to="c"))
-        await until(lambda: state(c, "db")["replica"]["node"], "a round from there")
+        await until(
+            lambda: (state(c, "db")["replica"]["copied_at"] or 0) > before["copied_at"],
+            "a round from there",
+        )
+        assert during_rounds[0] == before
         assert state(c, "db")["replica"].items() >= {"node": "b", "sent_bytes": 0}.items()
 
         await do(c, c.migration.migrate, MigrateVm(vm="db", to="b"))

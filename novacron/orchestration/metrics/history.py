@@ -43,6 +43,14 @@ class _Series:
             return _GAP * shift + self.means[:-shift]
         return self.means[shift:] + _GAP * shift
 
+    def fill_gaps(self, other: _Series) -> None:
+        if other.last > self.last:
+            self.means, self.last, self.samples = self.until(other.last), other.last, 0
+        if math.isnan(self.means[-1]):
+            self.samples = other.samples if other.last == self.last else 0
+        pairs = zip(self.means, other.until(self.last), strict=True)
+        self.means = array("f", (theirs if math.isnan(own) else own for own, theirs in pairs))
+
 
 class History:
     """Times are seconds since the epoch; a subject is a machine's id or :data:`HOST`."""
@@ -79,17 +87,29 @@ class History:
             if now // seconds - series.last >= steps:
                 del self._series[key]
 
-    def dump(self) -> bytes:
-        rows = [(*key, s.means.tobytes(), s.last, s.samples) for key, s in self._series.items()]
+    def dump(self, only: str | None = None) -> bytes:
+        """All subjects, or *only* this one."""
+        rows = [
+            (*key, series.means.tobytes(), series.last, series.samples)
+            for key, series in self._series.items()
+            if only in (None, key[0])
+        ]
         return bytes(msgpack.packb(rows))
 
-    def load(self, dumped: bytes) -> None:
-        """Raises ValueError: it is not what :meth:`dump` gives."""
+    def load(self, dumped: bytes, only: str | None = None) -> None:
+        """Add a dump, or *only* this subject of it. Where both have a step, the dump's counts.
+
+        Raises ValueError: it is not what :meth:`dump` gives.
+        """
         try:
             for subject, figure, span, packed, last, samples in msgpack.unpackb(dumped):
                 means = array("f", packed)
                 if len(means) != SPANS[span][1] or samples < 0 or any(map(math.isinf, means)):
                     raise ValueError("a series is damaged")
-                self._series[subject, figure, span] = _Series(means, int(last), int(samples))
+                if only in (None, subject):
+                    series = _Series(means, int(last), int(samples))
+                    if known := self._series.get((subject, figure, span)):
+                        series.fill_gaps(known)
+                    self._series[subject, figure, span] = series
         except (TypeError, KeyError) as exc:
             raise ValueError("it has another layout") from exc

@@ -83,8 +83,8 @@ class TroubleMetrics:
                 _down.set(1, name)
             if id in self._power.crashed_at:
                 _crashed.set(self._power.crashed_at[id], name)
-            if machine.taken is not None:
-                _taken.set(machine.taken.at, name)
+            if taken := machine.last_takeover():
+                _taken.set(taken.at, name)
             if replica := self._fence.replica(machine):
                 _copied.set(replica["copied_at"] or 0, name)
                 _interval.set(machine.replicate_seconds, name)

@@ -7,6 +7,7 @@ import itertools
 import logging
 import os
 import time
+from collections.abc import Mapping
 from pathlib import Path
 
 import trio
@@ -18,7 +19,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.metrics.history import HOST, History
 from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmError
-from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.guest import BEAT_DEADLINE, Guest
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -54,6 +55,13 @@ _restarts = observe.Gauge(
     "novacron_vm_restarts", "Restarts of a machine by its policy since it was started.", ("vm",)
 )
 
+_COUNTERS = {"cpu": _cpu, "read": _read, "written": _written, "received": _received, "sent": _sent}
+_OF_QEMU = ("cpu", "read", "written")
+"""These begin at zero in each QEMU. The guest keeps the others itself, also through a migration."""
+
+Reading = tuple[float, float]
+"""A total as the guest has reported it, and how many seconds ago."""
+
 
 class Usage:
     """Samples every machine now and then. One that does not answer costs its own deadline alone."""
@@ -65,27 +73,42 @@ class Usage:
         self._power = power
         self._last: dict[tuple[str, str], tuple[float, float]] = {}
         """Each total as it was sampled last, and when."""
+        self._before_resets: dict[tuple[str, str], float] = {}
+        """The sum of what a total had reached whenever it began anew."""
         self._shown: set[str] = set()
+        self._loaded = False
+        self._using_file = trio.Lock()
 
     async def run(self) -> None:
-        try:
-            self._history.load(await trio.Path(self._file).read_bytes())
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError) as exc:
-            log.warning("graphs begin anew, since %s cannot be read: %s", self._file, exc)
+        await self._load()
         for number in itertools.count(1):
-            guests = list(self._power.guests.values())
-            _running.set(len(guests))
-            self._forget({guest.name for guest in guests})
-            async with trio.open_nursery() as nursery:
-                for guest in guests:
-                    nursery.start_soon(self._sample, guest)
+            await self.sample_vms()
             await trio.sleep(INTERVAL)
             await self._sample_host()
             self._unsaved = True
             if number % SAVE_EVERY == 0:
                 await self.save()
+
+    async def _load(self) -> None:
+        async with self._using_file:
+            if self._loaded:
+                return
+            try:
+                self._history.load(await trio.Path(self._file).read_bytes())
+            except FileNotFoundError:
+                pass
+            except (OSError, ValueError) as exc:
+                log.warning("graphs begin anew, since %s cannot be read: %s", self._file, exc)
+            self._loaded = True
+
+    async def sample_vms(self) -> None:
+        _running.set(len(self._power.guests))
+        # The QEMU that waits for a migrating VM would show a second series, which begins at zero.
+        guests = [guest for guest in self._power.guests.values() if self._power.is_in_use(guest)]
+        self._forget({guest.name for guest in guests})
+        async with trio.open_nursery() as nursery:
+            for guest in guests:
+                nursery.start_soon(self._sample, guest)
 
     def view(self, span: str, subject: str = HOST) -> JsonObject:
         """The history of the host, or of the machine with that id."""
@@ -98,9 +121,51 @@ class Usage:
         self._unsaved = False
         self._history.expire(time.time())
         try:
-            await trio.to_thread.run_sync(write_atomically, self._file, self._history.dump())
+            async with self._using_file:
+                await trio.to_thread.run_sync(write_atomically, self._file, self._history.dump())
         except OSError as exc:
             log.warning("cannot keep the graphs in %s: %s", self._file, exc)
+
+    # --- Migrations --------------------------------------------------------------------------------
+
+    async def graphs(self, id: str) -> bytes:
+        """The history of one VM, for :meth:`merge_graphs` on another node."""
+        await self._load()
+        return self._history.dump(id)
+
+    async def merge_graphs(self, id: str, graphs: bytes) -> None:
+        """Raises ValueError: they are damaged."""
+        await self._load()
+        self._history.load(graphs, id)
+        self._unsaved = True
+        await self.save()
+
+    async def counters(self, guest: Guest) -> tuple[dict[str, float], dict[str, Reading]]:
+        """The ``carried_counters`` of the guest's next QEMU, and the readings for :meth:`continue_from`.
+        The agent is not asked: the guest may be paused."""
+        fresh: dict[str, float] = {}
+        with contextlib.suppress(OSError):
+            fresh["cpu"], _ = await trio.to_thread.run_sync(_process, guest.process.pid)
+        with contextlib.suppress(VmError), trio.move_on_after(BEAT_DEADLINE):
+            await guest.reached(BEAT_DEADLINE)
+            fresh |= await _disk_totals(guest)
+        run, counters, readings = _run(guest), {}, {}
+        for what in _COUNTERS:
+            counters[what] = self._offset(guest, what)
+            last, then = self._last.get((run, what), (0.0, None))
+            if what in _OF_QEMU:
+                counters[what] += max(last, fresh.get(what, 0.0))
+            elif then is not None:
+                readings[what] = last, trio.current_time() - then
+        return counters, readings
+
+    def continue_from(self, guest: Guest, readings: Mapping[str, Reading]) -> None:
+        """Let the first sample of a VM that has arrived give rates, so that its graphs have no gap."""
+        at_launch = dict.fromkeys(_OF_QEMU, (0.0, guest.process_seconds))
+        for what, (total, age_seconds) in {**readings, **at_launch}.items():
+            self._last.setdefault((_run(guest), what), (total, trio.current_time() - age_seconds))
+
+    # --- Sampling ----------------------------------------------------------------------------------
 
     async def _sample_host(self) -> None:
         # Where /proc hides the disks, psutil raises a kind of RuntimeError.
@@ -117,39 +182,45 @@ class Usage:
     async def _sample_vm(self, guest: Guest) -> None:
         with contextlib.suppress(OSError):
             seconds, resident = await trio.to_thread.run_sync(_process, guest.process.pid)
-            self._count(_cpu, guest, "cpu", seconds)
+            self._count(guest, "cpu", seconds)
             _memory.set(resident, guest.name)
             self._history.add(guest.id, "memory_bytes", resident, time.time())
         _restarts.set(self._power.restarts.get(guest.id, 0), guest.name)
         with contextlib.suppress(VmError):
-            blocks = await guest.execute("query-blockstats", wait_while_busy=False)
-            self._count(_read, guest, "read", sum(one["stats"]["rd_bytes"] for one in blocks))
-            self._count(_written, guest, "written", sum(one["stats"]["wr_bytes"] for one in blocks))
+            for what, total in (await _disk_totals(guest)).items():
+                self._count(guest, what, total)
         with contextlib.suppress(VmError):
             await self._ask_agent(guest)
+        # Also where only a reading from before a migration is known, as of a paused guest.
+        for what, counter in _COUNTERS.items():
+            if last := self._last.get((_run(guest), what)):
+                counter.values[(guest.name,)] = self._offset(guest, what) + last[0]
 
     async def _ask_agent(self, guest: Guest) -> None:
         interfaces = await guest.agent.interfaces()
-        self._count(_received, guest, "received", sum(one.received for one in interfaces))
-        self._count(_sent, guest, "sent", sum(one.sent for one in interfaces))
+        self._count(guest, "received", sum(one.received for one in interfaces))
+        self._count(guest, "sent", sum(one.sent for one in interfaces))
         if guest.bridged:
             guest.addresses = [address for one in interfaces for address in one.addresses]
 
-    def _count(self, counter: observe.Counter, guest: Guest, what: str, total: float) -> None:
-        run = f"{guest.id}:{guest.process.pid}"
-        counter.inc(guest.name, by=self._advance(guest.id, run, what, total))
+    def _count(self, guest: Guest, what: str, total: float) -> None:
+        self._advance(guest.id, _run(guest), what, total)
 
-    def _advance(self, subject: str, run: str, what: str, total: float) -> float:
-        """Note the rate, and return what came since the last sample. A total that went back began anew."""
+    def _offset(self, guest: Guest, what: str) -> float:
+        """What a counter is ahead of the total that QEMU or the guest reports."""
+        carried = (guest.carried_counters or {}).get(what, 0.0)
+        return carried + self._before_resets.get((_run(guest), what), 0.0)
+
+    def _advance(self, subject: str, run: str, what: str, total: float) -> None:
+        """Note the rate since the last sample. A total that went back began anew."""
         now = trio.current_time()
         last, then = self._last.get((run, what), (0.0, now))
         self._last[run, what] = total, now
         if total < last:
-            return total
-        if now > then:
+            self._before_resets[run, what] = self._before_resets.get((run, what), 0.0) + last
+        elif now > then:
             figure, scale = ("cpu_percent", 100) if what == "cpu" else (f"{what}_bps", 1)
             self._history.add(subject, figure, scale * (total - last) / (now - then), time.time())
-        return total - last
 
     def _forget(self, running: set[str]) -> None:
         """A machine that does not run has no figures; its counters begin anew with it."""
@@ -157,9 +228,22 @@ class Usage:
             for family in (_cpu, _memory, _read, _written, _received, _sent, _restarts):
                 family.values.pop((name,), None)
         self._shown = running
-        alive = {f"{guest.id}:{guest.process.pid}" for guest in self._power.guests.values()}
-        alive.add(HOST)
-        self._last = {key: value for key, value in self._last.items() if key[0] in alive}
+        alive = {HOST, *map(_run, self._power.guests.values())}
+        for key in [key for key in self._last if key[0] not in alive]:
+            del self._last[key]
+            self._before_resets.pop(key, None)
+
+
+def _run(guest: Guest) -> str:
+    return f"{guest.id}:{guest.process.pid}"
+
+
+async def _disk_totals(guest: Guest) -> dict[str, float]:
+    blocks = await guest.execute("query-blockstats", wait_while_busy=False)
+    return {
+        "read": sum(one["stats"]["rd_bytes"] for one in blocks),
+        "written": sum(one["stats"]["wr_bytes"] for one in blocks),
+    }
 
 
 def _host() -> tuple[int, dict[str, float]]:

@@ -97,6 +97,7 @@ class Adaptation:
             | {
                 "pool": self.pool(machine.pool),
                 "taken": None,
+                "earlier_takeover": machine.last_takeover(),
                 "snapshots": tuple(self._snapshot(one) for one in machine.snapshots),
             }
         )

@@ -25,6 +25,7 @@ from novacron.orchestration.migration.destination_watch import DestinationWatch,
 from novacron.orchestration.migration.dry_run import dry_run, load_of
 from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
 from novacron.orchestration.migration.forecast import Load
+from novacron.orchestration.migration.history import HistoryCarrier
 from novacron.orchestration.migration.messages import (
     FOUND,
     LEAVING,
@@ -98,6 +99,7 @@ class MigrationSource:
         admission: Admission,
         peers: Peers,
         pool_sharing: PoolSharing,
+        history: HistoryCarrier,
         node_name: str,
     ) -> None:
         self._inventory = inventory
@@ -109,6 +111,7 @@ class MigrationSource:
         self._restores = restores
         self._admission = admission
         self._peers = peers
+        self._history = history
         self._node_name = node_name
         self._storage = SharedStorage(pools, peers, pool_sharing)
         tasks.register(Migrate, self._migrate)
@@ -350,6 +353,7 @@ class MigrationSource:
                 why=f"{node.name} disagrees about which pools the two nodes share",
                 remedy="check the mounts and vm.shared_pools on both, then migrate again",
             )
+        await self._history.send_ahead(vm, move)
         guest = self._power.guests.get(vm.id)
         if guest is None and not stopped:
             raise VmError(f"{vm.name} stopped during its migration")
@@ -406,6 +410,9 @@ class MigrationSource:
     async def _remove_copy(self, task: TaskContext, vm: Vm, move: Move, result: JsonObject) -> None:
         """The destination has the VM durably. Nothing may keep its record here, not even an absent pool."""
         with trio.CancelScope(shield=True):
+            await self._history.send_rest(vm, move)
+            if guest := self._power.guests.get(vm.id):
+                guest.migrated_to = move.node_name
             await self._power.stop(vm, force=True, within=0)
             try:
                 copied = transfer.owned_pools(vm).difference(move.shared)

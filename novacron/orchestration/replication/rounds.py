@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import trio
@@ -43,9 +43,11 @@ async def send_round(
     own: Node,
     holder: str,
     machine: Vm,
+    has_replica: Callable[[], Awaitable[None]],
 ) -> tuple[float, int]:
     """Bring the replica on the node *holder* up to date. Returns as of when, and the bytes that it took.
-    :func:`novacron.vm.live.point_in_time.release` has to follow.
+    :func:`novacron.vm.live.point_in_time.release` has to follow. *has_replica* is awaited if the holder has a
+    complete round of all disks, which from then on only this node can remove.
 
     Raises one of :data:`novacron.orchestration.replication.blocks.FAILURES`.
     """
@@ -56,6 +58,8 @@ async def send_round(
     round = await _describe(pools, inventory, own, machine, moment)
     response = await BEGIN.call(peers, holder, round)
     earlier, known = response.moment, response.known
+    if earlier and len(known) == len(written(machine)):
+        await has_replica()
     reading: contextlib.AbstractAsyncContextManager[Sequence[View]]
     if guest is not None:
         reading = point_in_time.of_running(

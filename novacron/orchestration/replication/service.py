@@ -186,6 +186,7 @@ class Replication:
             await trio.sleep(LOOK)
         del self._rounds[id]
         self._status.errors.pop(id, None)
+        self._status.inherit(id, None)
 
     async def _try(self, id: str, rounds: _Rounds) -> None:
         machine = self._due(id, rounds)
@@ -249,9 +250,19 @@ class Replication:
             own,
             node.id,
             machine,
+            partial(self._take_inherited, machine, node),
         )
+        self._status.inherit(machine.id, None)
         done = {"holder": node.id, "holder_name": node.name, "at": at, "sent_bytes": sent}
         await self._status.save(record.model_copy(update=done))
+
+    async def _take_inherited(self, vm: Vm, node: Node) -> None:
+        """A migrated VM is protected by the replica that it had, also during its first round here."""
+        state, record = self._status.inherited.pop(vm.id, None), self._status.get(vm.id)
+        if state is not None and state.holder == node.id and not record.holder:
+            known = state.model_dump() | {"holder_name": node.name}
+            await self._status.save(record.model_copy(update=known))
+            self._events.publish("vm", vm.id, vm.name, replica=self._status.view(vm))
 
     async def _release(self, id: str, rounds: _Rounds) -> None:
         if not rounds.released and (machine := self._machines.get(id)):

@@ -8,6 +8,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.migration.history import ReplicaState
 from novacron.orchestration.stored_records import load_records
 from novacron.vm.spec import Stored, Vm
 
@@ -33,6 +34,9 @@ class ReplicationStatus:
         self.by_vm: dict[str, Replicated] = {}
         self.errors: dict[str, str] = {}
         """Why the last round failed, by VM id."""
+        self.inherited: dict[str, ReplicaState] = {}
+        """What the former node of a migrated VM knew, by VM id. It counts once the holder confirms it: until
+        then that node may have the replica removed."""
 
     async def open(self) -> None:
         """Raises DatabaseError."""
@@ -42,6 +46,18 @@ class ReplicationStatus:
 
     def get(self, id: str) -> Replicated:
         return self.by_vm.get(id) or Replicated(id=id)
+
+    def last_round(self, id: str) -> ReplicaState | None:
+        record = self.get(id)
+        if not record.holder or record.at is None:
+            return None
+        return ReplicaState(holder=record.holder, at=record.at, sent_bytes=record.sent_bytes)
+
+    def inherit(self, id: str, state: ReplicaState | None) -> None:
+        if state is None:
+            self.inherited.pop(id, None)
+        else:
+            self.inherited[id] = state
 
     def view(self, vm: Vm) -> JsonObject | None:
         if not vm.replicate_seconds:

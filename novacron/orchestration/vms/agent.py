@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 from functools import partial
 from itertools import takewhile
-from pathlib import Path
 
 import trio
 
@@ -22,7 +20,7 @@ from novacron.orchestration.vms.power import Power
 from novacron.units import MIB
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu import error_log
+from novacron.vm.qemu import console_log, error_log
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
@@ -37,8 +35,6 @@ ROOM = 64 * MIB
 pool; doubled each time it does so again, so that a disk that stays nearly full does not make it stop
 and go."""
 MOST_DOUBLINGS = 6
-CONSOLE_BYTES = 4 * MIB
-"""At least this much of a console's log is kept; at twice that its beginning goes."""
 TRIM_INTERVAL_SECONDS = 10.0
 
 WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
@@ -142,18 +138,6 @@ class Agent:
             await trio.sleep(TRIM_INTERVAL_SECONDS)
             for id in list(self._power.guests):
                 for name in (CONSOLE_LOG, error_log.NAME):
+                    path = self._hypervisor.directory(id) / name
                     with contextlib.suppress(OSError):
-                        await trio.to_thread.run_sync(_trim, self._hypervisor.directory(id) / name)
-
-
-def _trim(path: Path) -> None:
-    """Keep the end of a log that QEMU appends to. What it writes in the same moment may be lost."""
-    with path.open("r+b") as file:
-        size = file.seek(0, os.SEEK_END)
-        if size <= 2 * CONSOLE_BYTES:
-            return
-        file.seek(size - CONSOLE_BYTES)
-        end = file.read(CONSOLE_BYTES)
-        file.seek(0)
-        file.truncate()
-        file.write(end)
+                        await trio.to_thread.run_sync(console_log.trim, path)

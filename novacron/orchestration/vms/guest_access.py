@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from pathlib import Path
 
 import trio
 
@@ -15,7 +14,8 @@ from novacron.units import MIB
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu.command_line import CONSOLE, CONSOLE_LOG, SCREEN
+from novacron.vm.qemu import console_log
+from novacron.vm.qemu.command_line import CONSOLE, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.guest_agent import MAX_INPUT_BYTES
 from novacron.vm.spec import Vm
@@ -51,8 +51,13 @@ class GuestAccess:
     async def log(self, wanted: ReadLog) -> JsonObject:
         """The end of what the serial console showed."""
         machine = self._inventory.machine(wanted.vm)
-        path = self._hypervisor.directory(machine.id) / CONSOLE_LOG
-        return {"text": await trio.to_thread.run_sync(_tail, path, wanted.bytes)}
+        directory = self._hypervisor.directory(machine.id)
+        try:
+            shown = await trio.to_thread.run_sync(console_log.tail, directory, wanted.bytes)
+        except OSError as exc:
+            why = exc.strerror or ""
+            raise VmUnavailableError("cannot read the console's log", why=why) from exc
+        return {"text": shown.decode(errors="replace")}
 
     async def console(self, reference: str) -> trio.SocketStream:
         """The serial console. QEMU has one client there at a time."""
@@ -100,15 +105,3 @@ def _standard_input(request: Execute) -> bytes | None:
             remedy="use `novacron vm ssh`",
         )
     return data
-
-
-def _tail(path: Path, count: int) -> str:
-    try:
-        with path.open("rb") as file:
-            size = file.seek(0, 2)
-            file.seek(max(0, size - count))
-            return file.read(count).decode(errors="replace")
-    except FileNotFoundError:
-        return ""
-    except OSError as exc:
-        raise VmUnavailableError("cannot read the console's log", why=exc.strerror or "") from exc

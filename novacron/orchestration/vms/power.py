@@ -83,16 +83,33 @@ class Power:
         """VMs whose QEMU is taking its image locks; set when that is over."""
         self._only_disks: set[str] = set()
         """Machines whose QEMU has no guest that runs."""
+        inventory.observers.append(self._forget_departed)
+
+    def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
+        """A VM that returns brings its own history."""
+        if before is not None and after is None:
+            for by_vm in (self.last_exit, self.crashed_at, self.restarts):
+                by_vm.pop(before.id, None)
 
     def running(self) -> list[Vm]:
         """Those that have memory and ports of this host."""
         machines = self._inventory.machines
         return [machines[id] for id in self.guests if id in machines and id not in self._only_disks]
 
+    def running_guest(self, id: str) -> Guest | None:
+        """None also while a QEMU has only opened the VM's disks."""
+        return None if id in self._only_disks else self.guests.get(id)
+
+    def is_in_use(self, guest: Guest) -> bool:
+        """Whether it runs the VM, as opposed to waiting for it, holding its disks or being left behind."""
+        vm = self._inventory.machines.get(guest.id)
+        in_transit = vm is not None and vm.move is not None and vm.move.state != "arrived"
+        return not in_transit and self.running_guest(guest.id) is guest
+
     def guest_of(self, vm: Vm) -> Guest:
         """Raises VmConflictError: *vm* is not running."""
-        guest = self.guests.get(vm.id)
-        if guest is None or vm.id in self._only_disks:
+        guest = self.running_guest(vm.id)
+        if guest is None:
             raise VmConflictError(
                 f"{vm.name} is not running", remedy=f"novacron vm start {vm.name}"
             )
@@ -231,7 +248,7 @@ class Power:
             check_forwarding(machine, why)
             raise VmUnavailableError(
                 f"QEMU does not start {machine.name}",
-                why=why or self.last_exit.get(machine.id, "it ended at once"),
+                why=why or guest.exit_reason or "it ended at once",
                 remedy="look at what it was given with `novacron vm show`",
             )
 
@@ -287,11 +304,14 @@ class Power:
         crashed = guest.panicked or guest.internal_error
         clean = (status == "exit 0" or guest.shut_down) and not crashed
         only_disks = guest.id in self._only_disks
-        self.last_exit[guest.id] = _sentence(guest, status)
+        guest.exit_reason = _sentence(guest, status)
+        if not only_disks:
+            self.last_exit[guest.id] = guest.exit_reason
         del self.guests[guest.id]
         self._only_disks.discard(guest.id)
         guest.settled.set()
-        if trio.current_time() - began > STEADY_SECONDS:
+        ran_seconds = trio.current_time() - began + guest.earlier_seconds
+        if ran_seconds > STEADY_SECONDS and not only_disks:
             self.restarts.pop(guest.id, None)
         with contained("apply the restart policy of a VM", guest.name):
             self.publish_state(guest)
@@ -301,6 +321,11 @@ class Power:
     def publish_state(self, guest: Guest) -> None:
         """Pass on that the state of *guest* is another one."""
         ended = guest.ended.is_set()
+        if guest.migrated_to:
+            # The VM does not stop: only its copy here does.
+            if guest.settled.is_set():
+                self._events.publish("vm", guest.id, guest.name, migrated_to=guest.migrated_to)
+            return
         self._events.publish(
             "vm",
             guest.id,

@@ -26,6 +26,7 @@ def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObjec
     """The fields of a machine in a list."""
     guest = power.guests.get(machine.id)
     started = guest.started_at if guest else None
+    taken = machine.last_takeover()
     return {
         "id": machine.id,
         "name": machine.name,
@@ -42,9 +43,9 @@ def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObjec
         "restart_needed": machine.restart_needed and guest is not None,
         **_settings(machine, listed=True),
         "replicate_seconds": machine.replicate_seconds or None,
-        "taken_from": machine.taken.node_name if machine.taken else None,
-        "taken_at": machine.taken.at if machine.taken else None,
-        "taken_replica_at": machine.taken.replica_at if machine.taken else None,
+        "taken_from": taken.node_name if taken else None,
+        "taken_at": taken.at if taken else None,
+        "taken_replica_at": taken.replica_at if taken else None,
         "created_at": machine.created_at,
         "restarts": power.restarts.get(machine.id, 0),
         "last_exit": power.last_exit.get(machine.id),

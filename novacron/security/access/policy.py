@@ -183,6 +183,8 @@ RULES: dict[str, Rule] = {
     "vm.spec_version": Rule(None, node=True),
     "vm.prepare": Rule(None, node=True, changes=True),
     "vm.take": Rule(None, node=True, changes=True),
+    "vm.history": Rule(None, node=True),
+    "vm.console_log": Rule(None, node=True),
     "vm.found": Rule(None, node=True),
     "vm.leaving": Rule(None, node=True),
     "vm.withdraw": Rule(None, node=True, changes=True),

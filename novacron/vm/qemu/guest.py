@@ -106,6 +106,14 @@ class Guest:
         self.resumed_at = 0.0
         self.addresses: list[str] = []
         """The guest's own, as its agent said last; none on QEMU's own network."""
+        self.earlier_seconds = 0.0
+        """How long the guest had run on other nodes when this QEMU started."""
+        self.carried_counters: Mapping[str, float] | None = None
+        """What its usage counters had reached there; None: no migration has brought any."""
+        self.migrated_to = ""
+        """Name of the node on which the guest continues, once this QEMU is only a copy."""
+        self.exit_reason = ""
+        """How this QEMU ended, as a sentence."""
         self.shut_down = False
         """Whether the guest ended itself, as opposed to having been ended."""
         self.panicked = False
@@ -301,9 +309,14 @@ class Guest:
 
     @property
     def started_at(self) -> float:
-        """Seconds since the epoch."""
+        """When the guest was started, on whichever node; seconds since the epoch."""
+        return time.time() - self.process_seconds - self.earlier_seconds
+
+    @property
+    def process_seconds(self) -> float:
+        """The age of this QEMU."""
         ticks = os.sysconf("SC_CLK_TCK")
-        return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + self.process.started / ticks
+        return time.clock_gettime(time.CLOCK_BOOTTIME) - self.process.started / ticks
 
     # --- Asking and telling --------------------------------------------------------------------
 

@@ -145,6 +145,7 @@ def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
         "replicate_seconds": 0,
         "restart_needed": False,
         "taken": None,
+        "earlier_takeover": None,
         "move": None,
     }
     return _rehomed(old, vm_id, macs).model_copy(update=changes)

@@ -1,0 +1,291 @@
+"""Carries what a node knows of a VM besides its spec: start time, restarts, last exit, counters, graphs, the
+state of its replica and its console log.
+
+This runs beside the handover, and no failure of it changes a migration's outcome. Nothing is sent while the
+guest is paused for the switch-over. The history goes ahead of the disks, so that it is there when the VM
+arrives. What has grown since then follows when the guest runs again, and so does the console log.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import logging
+import zlib
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Protocol
+
+import trio
+from pydantic import Field, FiniteFloat
+
+from novacron.durable import write_atomically
+from novacron.errors import NetworkError
+from novacron.orchestration.containment import contained
+from novacron.orchestration.metrics.usage import Reading, Usage
+from novacron.orchestration.migration.messages import MigrationRef
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peers import Peers, UnknownRequestError
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.hypervisor import CARRIED, Hypervisor
+from novacron.vm.qemu import console_log
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move, Stored, Vm
+
+log = logging.getLogger("novacron.vm")
+
+HISTORY_SECONDS = 10.0
+CONSOLE_SECONDS = 15.0
+"""The source keeps its paused copy of the VM for this long at most."""
+ATTEMPTS = 3
+RETRY_SECONDS = 0.5
+
+
+class ReplicaState(PeerMessage):
+    """The last complete round of a VM's replication."""
+
+    holder: str
+    at: FiniteFloat
+    sent_bytes: int = 0
+
+
+class ReplicaStates(Protocol):
+    def last_round(self, id: str) -> ReplicaState | None: ...
+
+    def inherit(self, id: str, state: ReplicaState | None) -> None: ...
+
+
+class VmHistory(PeerMessage):
+    started_at: FiniteFloat | None = None
+    """None: it does not run."""
+    restarts: int = 0
+    last_exit: str | None = None
+    crashed_at: FiniteFloat | None = None
+    addresses: tuple[str, ...] = ()
+    counters: dict[str, Annotated[FiniteFloat, Field(ge=0)]] = Field(default_factory=dict)
+    """What each counter's metric has reached, less what the guest itself keeps counting."""
+
+
+class HistoryRequest(MigrationRef):
+    history: VmHistory
+    readings: dict[str, Reading] = Field(default_factory=dict)
+    graphs: str = ""
+    """Compressed, in base64."""
+    replica: ReplicaState | None = None
+
+
+class ConsoleLogRequest(MigrationRef):
+    content: str
+    """Compressed, in base64."""
+
+
+HISTORY = PeerCall("vm.history", HistoryRequest, Empty)
+CONSOLE_LOG = PeerCall("vm.console_log", ConsoleLogRequest, Empty)
+
+
+class _Carried(Stored):
+    """A history as the destination stores it for its next run."""
+
+    process: tuple[int, int] | None
+    """The id and the start of the QEMU that it belongs to; None: the VM is stopped."""
+    history: VmHistory
+
+
+class HistoryCarrier:
+    def __init__(
+        self,
+        inventory: Inventory,
+        hypervisor: Hypervisor,
+        power: Power,
+        usage: Usage,
+        replicas: ReplicaStates,
+        peers: Peers,
+    ) -> None:
+        self._inventory = inventory
+        self._hypervisor = hypervisor
+        self._power = power
+        self._usage = usage
+        self._replicas = replicas
+        self._peers = peers
+        HISTORY.serve(peers, self._serve_history)
+        CONSOLE_LOG.serve(peers, self._serve_console_log)
+        inventory.observers.append(self._forget_departed)
+
+    def _history(self, id: str, guest: Guest | None, counters: dict[str, float]) -> VmHistory:
+        return VmHistory(
+            started_at=guest.started_at if guest else None,
+            restarts=self._power.restarts.get(id, 0),
+            last_exit=self._power.last_exit.get(id),
+            crashed_at=self._power.crashed_at.get(id),
+            addresses=tuple(guest.addresses) if guest else (),
+            counters=counters,
+        )
+
+    # --- The source --------------------------------------------------------------------------------
+
+    async def send_ahead(self, vm: Vm, move: Move) -> None:
+        """Call once the destination is prepared. Raises nothing."""
+        await _attempt("history", vm, move, self._send_history, HISTORY_SECONDS)
+
+    async def send_rest(self, vm: Vm, move: Move) -> None:
+        """Call once the destination has the VM, before its QEMU and its files go here. Raises nothing."""
+        async with trio.open_nursery() as nursery:
+            send = partial(nursery.start_soon, _attempt)
+            send("console log", vm, move, self._send_console_log, CONSOLE_SECONDS)
+            send("history", vm, move, self._send_history, HISTORY_SECONDS)
+
+    async def _send_history(self, vm: Vm, move: Move) -> None:
+        guest = self._power.running_guest(vm.id)
+        counters, readings = await self._usage.counters(guest) if guest else ({}, {})
+        request = HistoryRequest(
+            move=move.id,
+            id=vm.id,
+            history=self._history(vm.id, guest, counters),
+            readings=readings,
+            graphs=_pack(await self._usage.graphs(vm.id)),
+            replica=self._replicas.last_round(vm.id),
+        )
+        await HISTORY.call(self._peers, move.node, request)
+
+    async def _send_console_log(self, vm: Vm, move: Move) -> None:
+        directory = self._hypervisor.directory(vm.id)
+        content = await trio.to_thread.run_sync(
+            lambda: _pack(console_log.tail(directory, console_log.KEPT_BYTES)),
+            abandon_on_cancel=True,
+        )
+        request = ConsoleLogRequest(move=move.id, id=vm.id, content=content)
+        await CONSOLE_LOG.call(self._peers, move.node, request)
+
+    # --- The destination ---------------------------------------------------------------------------
+
+    def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
+        if before is not None and after is None:
+            self._replicas.inherit(before.id, None)
+
+    def _migration(self, node: str, request: MigrationRef) -> Move:
+        vm = self._inventory.machines.get(request.id)
+        move = vm.move if vm is not None else None
+        if move is None or (move.id, move.node) != (request.move, node):
+            raise VmNotFoundError("the VM was deleted on the destination, or has migrated on")
+        return move
+
+    async def _serve_history(self, node: str, request: HistoryRequest) -> Empty:
+        id, arriving = request.id, self._migration(node, request).state == "arriving"
+        guest = self._power.running_guest(id)
+        with contained("store the history of a migrated VM", self._inventory.machines[id].name):
+            if arriving:
+                self._apply(id, request.history, guest)
+                self._replicas.inherit(id, request.replica)
+                # A fail-over may have left the log of an earlier stay, which does not precede this one.
+                await trio.to_thread.run_sync(console_log.clear, self._hypervisor.directory(id))
+                await self._store(id, request.history, guest)
+            elif guest is not None and guest.carried_counters is not None:
+                # The rest may be late, and the VM restarted since: a new QEMU begins at zero.
+                await self._continue_counters(guest, request)
+            await self._usage.merge_graphs(id, _unpack(request.graphs))
+        return Empty()
+
+    async def _continue_counters(self, guest: Guest, request: HistoryRequest) -> None:
+        # A source that has restarted meanwhile knows less than it has sent ahead.
+        counters = dict(guest.carried_counters or {})
+        for name, value in request.history.counters.items():
+            counters[name] = max(value, counters.get(name, 0.0))
+        guest.carried_counters = counters
+        self._usage.continue_from(guest, request.readings)
+        await self._store(guest.id, self._history(guest.id, guest, counters), guest)
+
+    async def _serve_console_log(self, node: str, request: ConsoleLogRequest) -> Empty:
+        self._migration(node, request)
+        directory = self._hypervisor.directory(request.id)
+        name = self._inventory.machines[request.id].name
+        with contained("store the console log of a migrated VM", name):
+            await trio.to_thread.run_sync(
+                lambda: console_log.prepend(directory, _unpack(request.content), request.move)
+            )
+        return Empty()
+
+    def _apply(self, id: str, history: VmHistory, guest: Guest | None) -> None:
+        self._power.restarts[id] = history.restarts
+        if history.last_exit is not None:
+            self._power.last_exit[id] = history.last_exit
+        if history.crashed_at is not None:
+            self._power.crashed_at[id] = history.crashed_at
+        if guest is not None and history.started_at is not None:
+            guest.earlier_seconds += guest.started_at - history.started_at
+            guest.addresses = list(history.addresses)
+            guest.carried_counters = history.counters
+
+    async def _store(self, id: str, history: VmHistory, guest: Guest | None) -> None:
+        content = _Carried(process=_process_of(guest), history=history).model_dump_json().encode()
+        path = self._hypervisor.directory(id) / CARRIED
+        await trio.to_thread.run_sync(write_atomically, path, content)
+
+    async def restore(self) -> None:
+        """Give the VMs that have migrated here their history again, once the running ones are adopted."""
+        vms = self._inventory.machines.values()
+        paths = [(vm.id, self._hypervisor.directory(vm.id) / CARRIED) for vm in vms if vm.move]
+        if not paths:
+            return
+        for id, carried in (await trio.to_thread.run_sync(_read, paths)).items():
+            guest = self._power.guests.get(id)
+            if carried.process is None:
+                self._apply(id, carried.history, None)
+            elif carried.process == _process_of(guest):
+                self._apply(id, carried.history, guest)
+
+
+async def _attempt(
+    what: str,
+    vm: Vm,
+    move: Move,
+    send: Callable[[Vm, Move], Awaitable[None]],
+    timeout_seconds: float,
+) -> None:
+    why = f"no response within {timeout_seconds:g} s"
+    with contained(f"send the {what} of a VM to {move.node_name}", vm.name):
+        with trio.move_on_after(timeout_seconds):
+            for attempt in range(ATTEMPTS):
+                await trio.sleep(attempt * RETRY_SECONDS)
+                try:
+                    await send(vm, move)
+                except UnknownRequestError:
+                    why = "its release is older"
+                    break
+                except VmNotFoundError as exc:
+                    why = exc.what
+                    break
+                except NetworkError as exc:
+                    why = exc.what
+                else:
+                    return
+        text = "the %s of a VM did not reach %s: %s"
+        log.warning(text, what, move.node_name, why, extra={"vm": vm.name})
+
+
+def _process_of(guest: Guest | None) -> tuple[int, int] | None:
+    return (guest.process.pid, guest.process.started) if guest is not None else None
+
+
+def _read(paths: Iterable[tuple[str, Path]]) -> dict[str, _Carried]:
+    found = {}
+    for id, path in paths:
+        # It is gone once the VM was started anew, and a power cut may have emptied it.
+        with contextlib.suppress(OSError, ValueError):
+            if path.is_file():
+                found[id] = _Carried.model_validate_json(path.read_bytes())
+    return found
+
+
+def _pack(data: bytes) -> str:
+    return base64.b64encode(zlib.compress(data)).decode()
+
+
+def _unpack(text: str) -> bytes:
+    """Raises VmInvalidError."""
+    try:
+        return zlib.decompressobj().decompress(base64.b64decode(text), console_log.KEPT_BYTES)
+    except (ValueError, zlib.error) as exc:
+        raise VmInvalidError("the source sent invalid data", why=str(exc)) from exc

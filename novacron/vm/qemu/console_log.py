@@ -1,0 +1,83 @@
+"""A VM's console.log, to which QEMU appends what the guest prints. All functions block."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import stat
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+from novacron.units import MIB
+from novacron.vm.qemu.command_line import CONSOLE_LOG
+
+KEPT_BYTES = 4 * MIB
+"""At least this much of a log is kept; at twice that its beginning goes."""
+PREPENDED_MARK = "console.prepended"
+
+_rewriting = threading.Lock()
+"""No reader may see a log while it is rewritten in place."""
+
+
+def tail(directory: Path, size_bytes: int) -> bytes:
+    """The end of the log; empty if there is none. Raises OSError."""
+    try:
+        with _rewriting, _opened(directory / CONSOLE_LOG, os.O_RDONLY) as log:
+            return os.pread(log, size_bytes, max(0, os.fstat(log).st_size - size_bytes))
+    except FileNotFoundError:
+        return b""
+
+
+def trim(path: Path) -> None:
+    """Keep the end of a log that QEMU appends to. What it writes in the same moment may be lost."""
+    with _rewriting, _opened(path, os.O_RDWR | os.O_APPEND) as log:
+        size = os.fstat(log).st_size
+        if size > 2 * KEPT_BYTES:
+            end = os.pread(log, KEPT_BYTES, size - KEPT_BYTES)
+            os.ftruncate(log, 0)
+            os.write(log, end)
+
+
+def clear(directory: Path) -> None:
+    """Empty the log of a QEMU whose guest has not run yet. Raises OSError."""
+    with _rewriting, _opened(directory / CONSOLE_LOG, os.O_WRONLY) as log:
+        os.ftruncate(log, 0)
+
+
+def prepend(directory: Path, earlier: bytes, key: str) -> None:
+    """Put *earlier* in front of the log, once for each *key*, and lose nothing that QEMU appends meanwhile.
+
+    QEMU keeps the file open, so it cannot be replaced. One append reserves the additional bytes instead:
+    QEMU continues behind them, and everything up to there can be rewritten.
+
+    Raises OSError.
+    """
+    path = directory / CONSOLE_LOG
+    with (
+        _rewriting,
+        _opened(directory / PREPENDED_MARK, os.O_RDWR | os.O_CREAT) as mark,
+        _opened(path, os.O_WRONLY | os.O_APPEND) as appending,
+        _opened(path, os.O_RDWR) as log,
+    ):
+        # A log of this size may have been trimmed, and then does not continue *earlier*.
+        if os.read(mark, len(key)) == key.encode() or os.fstat(log).st_size >= KEPT_BYTES:
+            return
+        os.pwrite(mark, key.encode(), 0)
+        # A disk that is nearly full takes only a part.
+        if reserved := os.write(appending, earlier):
+            later = os.pread(log, os.lseek(appending, 0, os.SEEK_CUR) - reserved, 0)
+            os.pwrite(log, earlier[-reserved:] + later, 0)
+
+
+@contextlib.contextmanager
+def _opened(path: Path, flags: int) -> Iterator[int]:
+    """QEMU can write to the directory, so a link or a pipe may be in the file's place."""
+    descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
+    try:
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EINVAL, "not a regular file", str(path))
+        yield descriptor
+    finally:
+        os.close(descriptor)
