@@ -102,7 +102,11 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     plan = one.run("vm", "migrate", "web", "--to", "node-b", "--dry-run")
     assert re.match(r"web can go to node-b while it runs, in (about|up to|\d.* to) \d", plan)
     assert names(one)["web"] == "running"
+    console, started_at = one.ask("vms/web/log")["text"], one.ask("vms/web")["started_at"]
     said = one.run("vm", "migrate", "web", "--to", "node-b")
+    assert "guest ready" in console
+    assert two.ask("vms/web/log")["text"].startswith(console)
+    assert two.ask("vms/web")["started_at"] == pytest.approx(started_at, abs=0.1)
     assert said.startswith("web is on node-b, after ")
     assert "it stood still for " in said
     assert (names(one), names(two)) == ({"idle": "stopped"}, {"web": "running"})

@@ -1,6 +1,7 @@
 # A guest in one boot sector. It reads a number from the second sector of its disk and counts on: each number is
 # written there, and printed on the serial console once the disk has confirmed it. Beside the number it
 # writes its identity, which is new at each boot. If it finds another one there, it prints "!" for "#".
+# A time stamp follows each number: a line that a migration has copied was not said twice.
         .code16
         .set    NUMBER, 0x8000
         .set    WRITER, NUMBER + 4
@@ -24,18 +25,13 @@ count:  inc     %edi
         mov     $WRITE, %ax
         call    disk
 
-        mov     $0x3f8, %dx             # "#", ten octal digits, a new line
-        mov     %bp, %ax
-        out     %al, %dx
         mov     NUMBER, %ebx
-        rol     $2, %ebx
-        mov     $10, %cx
-digit:  rol     $3, %ebx
-        mov     %bl, %al
-        and     $7, %al
-        add     $48, %al
-        out     %al, %dx
-        loop    digit
+        mov     %bp, %ax
+        call    print
+        rdtsc
+        mov     %eax, %ebx
+        mov     $32, %al
+        call    print
         mov     $10, %al
         out     %al, %dx
 
@@ -50,6 +46,18 @@ rest:   hlt
         je      count
         mov     $33, %bp
         jmp     count
+
+print:  mov     $0x3f8, %dx             # the character in %al, then %ebx as ten octal digits
+        out     %al, %dx
+        rol     $2, %ebx
+        mov     $10, %cx
+digit:  rol     $3, %ebx
+        mov     %bl, %al
+        and     $7, %al
+        add     $48, %al
+        out     %al, %dx
+        loop    digit
+        ret
 
 disk:   mov     $NUMBER, %bx
         mov     $2, %cx

@@ -33,6 +33,8 @@ class Counters:
         self._root = root
         self._consoles: dict[tuple[str, str, int], int] = {}
         """Descriptors by machine, node and inode: a node removes the console of a machine that it gives up."""
+        self._lines: dict[str, dict[tuple[bytes, bytes], str]] = defaultdict(dict)
+        """By machine, each number with its time stamp, and the node that had it first."""
 
     def close(self) -> None:
         for descriptor in self._consoles.values():
@@ -45,12 +47,15 @@ class Counters:
                     key = path.parent.name, node.name, path.stat().st_ino
                     if key not in self._consoles:
                         self._consoles[key] = os.open(path, os.O_RDONLY)
-        said = defaultdict(list)
         for (machine, name, _), descriptor in self._consoles.items():
             text = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
-            assert not re.search(rb"![0-7]{10}\n", text), f"{machine} on {name} saw another writer"
-            said[machine] += [(int(one, 8), name) for one in re.findall(rb"#([0-7]{10})\n", text)]
-        return said
+            assert not re.search(rb"![0-7]{10} ", text), f"{machine} on {name} saw another writer"
+            for line in re.findall(rb"#([0-7]{10}) ([0-7]{10})\n", text):
+                self._lines[machine].setdefault(line, name)
+        return {
+            machine: [(int(number, 8), name) for (number, _), name in lines.items()]
+            for machine, lines in self._lines.items()
+        }
 
     def latest(self) -> dict[str, tuple[int, str]]:
         """By the id of each machine, its highest number and the node where it said that. Fails where a number was

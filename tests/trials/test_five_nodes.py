@@ -134,10 +134,12 @@ def test_a_number_that_is_said_twice_is_noticed(tmp_path) -> None:
     old, new = (tmp_path / node / "vm/run/web/console.log" for node in "ab")
     for path, number in ((old, 1), (new, 2)):
         path.parent.mkdir(parents=True)
-        path.write_text(f"#{number:010o}\n")
+        path.write_text(f"#{number:010o} 0000000001\n")
+    assert counters.latest() == {"web": (2, "b")}
+    new.write_text(old.read_text() + new.read_text())  # as a migration does
     assert counters.latest() == {"web": (2, "b")}
     with old.open("a") as console:
-        console.write("#0000000002\n")
+        console.write("#0000000002 0000000002\n")
     old.unlink()
     with pytest.raises(AssertionError, match="web ran twice"):
         counters.latest()
