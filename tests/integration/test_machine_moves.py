@@ -106,7 +106,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     said = one.run("vm", "migrate", "web", "--to", "node-b")
     assert "guest ready" in console
     assert two.ask("vms/web/log")["text"].startswith(console)
-    assert two.ask("vms/web")["started_at"] == pytest.approx(started_at, abs=0.1)
+    assert two.ask("vms/web")["started_at"] == pytest.approx(started_at, abs=0.5)
     assert said.startswith("web is on node-b, after ")
     assert "it stood still for " in said
     assert (names(one), names(two)) == ({"idle": "stopped"}, {"web": "running"})

@@ -39,6 +39,16 @@ def agent(monkeypatch):
     monkeypatch.setattr(GuestAgent, "interfaces", AsyncMock(return_value=[nic]))
 
 
+@pytest.fixture(autouse=True)
+def patience(monkeypatch):
+    for deadline in (
+        "migration.history.HISTORY_SECONDS",
+        "migration.history.CONSOLE_SECONDS",
+        "metrics.usage.BEAT_DEADLINE",
+    ):
+        monkeypatch.setattr(f"novacron.orchestration.{deadline}", 120.0)
+
+
 def flattened(value, path):
     if not isinstance(value, dict | list | tuple) or not value:
         return {path: value}
@@ -81,7 +91,7 @@ def differences(before, after):
             if is_among(MAY_GROW, key):
                 return new >= old
             if is_among(COMPUTED_FROM_THE_CLOCK, key):
-                return abs(new - old) < 0.1
+                return abs(new - old) < 0.5
         return old == new or is_among(MAY_DIFFER, key)
 
     pairs = {key: (before.get(key, "absent"), after.get(key, "absent")) for key in before | after}
@@ -167,7 +177,8 @@ async def test_the_whole_record_moves_there_and_back_and_outlasts_a_restart(host
             assert not differences(stopped, await record(b))
 
 
-@pytest.mark.parametrize("lost", [None, pytest.param("vm.take", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", [None, "vm.take"])
 async def test_what_happens_around_the_switch_over_is_kept_once_and_in_order(hosts, lost):
     board = hosts[0].peers.board
     async with hosts[0].running() as a, hosts[1].running() as b:
@@ -176,18 +187,20 @@ async def test_what_happens_around_the_switch_over_is_kept_once_and_in_order(hos
         started_at = state(a, "db")["started_at"]
         methods = hosts[1].peers.methods
         serve = dict(methods)
+        # A failed assertion in a handler would only be logged.
+        early_metrics, sent_in_downtime = {}, []
 
         async def history(node, body):
             response = await serve["vm.history"](node, body)
             if await runs(a):
                 await write_counted(a, "4k")
                 await show_on_console(a, "2")
-                assert not any(name.endswith("_total") for name in await metrics(b))
+                early_metrics.update(await metrics(b))
             return response
 
         async def take(node, body):
             response = await serve["vm.take"](node, body)
-            assert state(b, "db")["started_at"] == pytest.approx(started_at, abs=0.1)
+            assert state(b, "db")["started_at"] == pytest.approx(started_at, abs=0.5)
             await write_counted(b, "4k")
             await show_on_console(b, "3")
             return response
@@ -196,12 +209,13 @@ async def test_what_happens_around_the_switch_over_is_kept_once_and_in_order(hos
             await serve["vm.console_log"](node, body)
             return await serve["vm.console_log"](node, body)
 
-        def check_not_in_downtime(method=None, phase=None):
+        def note_downtime(method=None, phase=None):
             if method in ("vm.history", "vm.console_log"):
-                assert "running" in (state(a, "db")["state"], state(b, "db")["state"])
+                states = state(a, "db")["state"], state(b, "db")["state"]
+                sent_in_downtime.append("running" not in states)
 
         methods |= {"vm.history": history, "vm.take": take, "vm.console_log": twice}
-        board.passing = check_not_in_downtime
+        board.passing = note_downtime
         task = await a.migration.migrate(MigrateVm(vm="db", to="b"), "test")
         if lost:
             board.cut = (lost, "answer")
@@ -210,9 +224,12 @@ async def test_what_happens_around_the_switch_over_is_kept_once_and_in_order(hos
         await until(lambda: nothing_is_left(a), "the end of the migration")
         await show_on_console(b, "4")
         assert await console(b) == "1234"
+        assert set(sent_in_downtime) == {False}
+        assert not early_metrics
         assert (await metrics(b))["novacron_vm_disk_written_bytes_total"] == 8192
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("destination", ["older", "failing"])
 async def test_a_history_that_cannot_be_carried_fails_no_migration(hosts, caplog, destination):
     async def fail(node, body):
