@@ -13,7 +13,6 @@ import contextlib
 import logging
 import zlib
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Protocol
 
@@ -133,9 +132,8 @@ class HistoryCarrier:
     async def send_rest(self, vm: Vm, move: Move) -> None:
         """Call once the destination has the VM, before its QEMU and its files go here. Raises nothing."""
         async with trio.open_nursery() as nursery:
-            send = partial(nursery.start_soon, _attempt)
-            send("console log", vm, move, self._send_console_log, CONSOLE_SECONDS)
-            send("history", vm, move, self._send_history, HISTORY_SECONDS)
+            nursery.start_soon(_attempt, "history", vm, move, self._send_history, HISTORY_SECONDS)
+            await _attempt("console log", vm, move, self._send_console_log, CONSOLE_SECONDS)
 
     async def _send_history(self, vm: Vm, move: Move) -> None:
         guest = self._power.running_guest(vm.id)
