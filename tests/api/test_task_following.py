@@ -55,6 +55,9 @@ async def test_a_task_is_not_called_unknown_while_its_node_cannot_be_asked(pair:
             assert (refused.status_code, refused.json()["code"]) == (503, "vm.unresponsive")
         assert (await client.get("/api/v1/tasks/abcd")).status_code == 404
         pair.board.mend()
+        pair.there.available = False
+        assert (await client.get(TASK)).status_code == 503
+        pair.there.available = True
         assert (await client.get(TASK.replace("c0ffee", "000000"))).status_code == 404
         assert (await client.post(f"{TASK}/cancel")).json()["state"] == "cancelled"
 

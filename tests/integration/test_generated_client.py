@@ -135,7 +135,7 @@ def test_a_generated_client_uploads_creates_and_follows_a_migration_over_a_resta
             follow(call("vm_create", body=web, novacron_node="source").task)
             assert call("vm_read", "web@source").state == "running"
 
-            # Slow enough to outlast the restart.
+            # Throttled, so that it is still under way when the called node stops.
             move = models.MigrateVm(to="destination", limit_bps=128 * KIB, max_downtime=5)
             task = call("vm_migrate", "web", body=move).task
             stopped = entry.process

@@ -262,12 +262,12 @@ class Forwarder:
         found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
         for node, task in found:
             self._remember(task["id"], node)
-        silent = [one.node.name for one in missing if one.reason == "unreachable"]
+        silent = [one.node.name for one in missing if not one.refused]
         # A program must try again, and not conclude that its task is gone. A short id may be a typo.
         if silent and not found and len(reference) == ID_LENGTH:
             raise VmUnresponsiveError(
                 f"cannot find task {reference}",
-                why=f"no node that answers has it, and {', '.join(silent)} cannot be reached",
+                why=f"no node that answers has it, and {', '.join(silent)} cannot be asked",
                 remedy="try again; `novacron nodes` shows which nodes are up",
             )
         return found[0][0] if found else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError
+from novacron.errors import NovaCronError, TransientError, UnavailableError
 from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.errors import VmUnresponsiveError
@@ -18,6 +18,8 @@ class MissingNode(Record):
     node: Node
     reason: Literal["unreachable", "older", "failed"]
     why: str
+    refused: bool = False
+    """Whether asking again would get the same error, as for something that the node does not have."""
 
     def view(self) -> JsonObject:
         return {
@@ -35,7 +37,10 @@ def timed_out(node: Node, timeout_seconds: float) -> MissingNode:
 def missing_after(node: Node, error: NovaCronError) -> MissingNode:
     """*node* is missing because asking it raised *error*."""
     if error.code == _UNKNOWN_OPERATION:
-        return MissingNode(node, "older", "its release cannot answer this; upgrade it")
+        return MissingNode(
+            node, "older", "its release cannot answer this; upgrade it", refused=True
+        )
     if isinstance(error, VmUnresponsiveError) or isinstance(error.__cause__, UnknownRequestError):
         return MissingNode(node, "unreachable", error.why or error.what)
-    return MissingNode(node, "failed", ": ".join(filter(None, (error.what, error.why))))
+    refused = not isinstance(error, (TransientError, UnavailableError))
+    return MissingNode(node, "failed", ": ".join(filter(None, (error.what, error.why))), refused)
