@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tarfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,6 +18,7 @@ from bench.processes import free_port
 from guest.build import APPEND, READY, build
 from novacron.api.operations.answers import PredictedLink
 from novacron.data_directory import DataDirectory
+from tests.integration.accessibility import COLOUR_RULES, violations
 from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, Pair, sparse_image
 from tests.prerequisites import unavailable
@@ -58,12 +60,26 @@ def log_in(browser: Browser, node: LocalNode) -> str:
 
 
 def look(browser: Browser, name: str) -> None:
-    """The view fits a phone as well as a desk."""
+    """The view or dialog fits a phone as well as a desk, and axe-core finds nothing, dark or light."""
     for width, height, scheme in ((375, 800, "dark"), (1280, 800, "light")):
         browser.resize(width, height, scheme)
         browser.wait(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
         if folder := os.environ.get("SCREENSHOTS"):
             Path(folder, f"{name}-{scheme}.png").write_bytes(browser.screenshot())
+        assert violations(browser, COLOUR_RULES if scheme == "dark" else None) == [], (name, scheme)
+
+
+def look_at_dialog(browser: Browser, button: str) -> None:
+    """Open it with *button*, and leave it open."""
+    browser.click(button)
+    title = browser.wait("document.querySelector('dialog[open]').ariaLabel")
+    look(browser, f"dialog-{title.lower().replace(' ', '-')}")
+
+
+def look_at_dialogs(browser: Browser, *buttons: str) -> None:
+    for button in buttons:
+        look_at_dialog(browser, button)
+        browser.click("Cancel")
 
 
 def visit(browser: Browser, section: str) -> None:
@@ -83,7 +99,7 @@ def done(browser: Browser, title: str) -> None:
     browser.run("document.querySelector('#notices [aria-label=Close]')?.click()")
 
 
-def show_only(browser: Browser, node: LocalNode) -> None:
+def choose_node(browser: Browser, node: LocalNode) -> None:
     browser.run(f"""{{
         const filter = document.querySelector('select[aria-label=Node]');
         [...filter].find((one) => one.text === {node.settings["system.name"]!r}).selected = true;
@@ -112,10 +128,18 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     rules = tmp_path / "rules.yaml"
     rules.write_text(json.dumps({"groups": [{"name": "ours", "rules": [rule]}]}))
     two.settings["monitoring.alerts.rule_files"] = json.dumps([str(rules)])
+    one.settings["dwcp.ass.founder"] = "true"
     one.start()
     two.start(one)
+    # The node that serves the page is not the first by name.
+    log_in(browser, two)
+    browser.wait(f"{NODE_CELLS}.join() === 'node-a,node-b'")
     log_in(browser, one)
     browser.see("node-b up")
+    capacity = one.ask("node/capacity")
+    browser.see(
+        f"0 of {capacity['cpus_limit']} allowed The host has {capacity['cpus']} CPU", "tbody"
+    )
 
     visit(browser, "Images")
     kernel, initrd = build(print)
@@ -124,21 +148,25 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
         browser.click("Upload image")
         submit(browser, "Upload", {"File": file, "Kind": kind})
         done(browser, "Upload image")
-    browser.see("small disk")
-    look(browser, "images")
+    browser.see("small small.img disk")
+    look_at_dialogs(browser, "Upload image", "Import from URL", "Delete")
 
     browser.click("Create machine")
     submit(browser, "Create", {"Name": MARKUP, "Memory": "plenty"})
     browser.see("Memory: write a number and a unit")
     submit(browser, "Create", {"Memory": " 192 mb"})
     browser.see("Name: ", "dialog [role=alert]")
-    look(browser, "create")
     browser.click("More options")
+    look(browser, "create")
     boot = {"Kernel": "kernel", "Initial file": "initrd", "Kernel command": APPEND}
     submit(browser, "Create", {"Name": "web", "Node": "node-a", **boot})
     done(browser, "Create machine")
     browser.see("web running node-a 1 192 MiB small")
+    visit(browser, "Images")
+    browser.see("web", "tbody")
+    look(browser, "images")
 
+    visit(browser, "Machines")
     browser.click("web")
     browser.click("Console")
     browser.see(READY)
@@ -171,67 +199,138 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     }""")
     look(browser, "screen")
 
-    browser.click("Stop")
+    look_at_dialog(browser, "Stop")
     submit(browser, "Stop", {"At once": True})
     done(browser, "Stop web")
     browser.see("The machine does not run")
     browser.click("Snapshots")
-    browser.click("Take snapshot")
+    look_at_dialog(browser, "Take snapshot")
     submit(browser, "Take snapshot", {"Name": "before"})
     done(browser, "Snapshot of web")
-    browser.click("Restore")
+    look_at_dialog(browser, "Restore")
     submit(browser, "Restore")
     done(browser, "Restore before")
     look(browser, "snapshots")
     browser.click("Disks")
-    browser.click("Add disk")
+    look_at_dialog(browser, "Add disk")
     submit(browser, "Add", {"Size": "1,5g"})
     done(browser, "Add disk")
     browser.see("data disk local 1.5 GiB")
-    browser.click("Edit")
+    look(browser, "disks")
+    look_at_dialogs(browser, "Grow")
+    look_at_dialog(browser, "Edit")
     port = free_port()
     submit(browser, "Save", {"Name": "shop", "Published": f"{port}:80"})
     browser.click("Summary")
     browser.see(f"127.0.0.1:{port}:80/tcp")
+
+    browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    look_at_dialog(browser, "Export")
+    submit(browser, "Download")
+    done(browser, "Export shop")
+    wait_until((tmp_path / "shop.tar").exists)
+    with tarfile.open(tmp_path / "shop.tar") as archive:
+        assert len(archive.getnames()) > 2
+
+    look_at_dialog(browser, "Clone")
+    submit(browser, "Clone", {"Name": "spare"})
+    done(browser, "Clone shop")
+    visit(browser, "Machines")
+    browser.click("spare")
+    look_at_dialog(browser, "Fail-over")
+    submit(browser, "Save", {"If its node": "Restart", "Replicate": "often"})
+    browser.see("Replicate every: write a whole number")
+    submit(browser, "Save", {"Replicate": " 60 Min"})
+    browser.see("Replication Every 1h Replica On node-a, as of")
+    spare = two.ask("vms/spare")
+    assert (spare["on_node_loss"], spare["replicate_seconds"]) == ("restart", 3600)
     look(browser, "machine")
+
+    visit(browser, "Quorum")
+    browser.see("has quorum", "h1")
+    browser.see("node-a quorum lost")
+    browser.see("node-b quorum kept 0 of 1 VM would restart spare · Waits: ")
+    look(browser, "quorum")
+    browser.click("spare")
+    browser.click("Fail-over")
+    submit(browser, "Save", {"If its node": "Wait"})
+    browser.see("Without node-b Waits for that node Replication Every 1h")
+    visit(browser, "Pools")
+    browser.see("Replicas on node-a")
+    browser.see("spare node-b")
+    look(browser, "pools")
+    look_at_dialogs(browser, "Clone", "Delete")
+    look_at_dialog(browser, "Check")
+    submit(browser, "Check")
+    browser.see("Files and records agree", "dialog[open]")
+    look(browser, "pool-check")
+    browser.click("Close")
+    choose_node(browser, two)
+    browser.see(str(two.data), "tbody")
+    for section in ("Components", "Boot", "Links"):
+        visit(browser, section)
+        browser.see(f"{section} of node-b", "h1")
+        assert not browser.run("document.querySelector('main [role=alert]')?.innerText")
+    choose_node(browser, one)
 
     visit(browser, "Tasks")
     browser.see("vm.migrate web done It stood still for")
     look(browser, "tasks")
     visit(browser, "Overview")
-    browser.see("In use", ".grid")
+    browser.see(f"% of {capacity['cpus']} CPU", ".grid")
+    browser.see(" firing: ", ".banner")
     look(browser, "overview")
 
     visit(browser, "Machines")
     browser.click("Select all")
+    browser.see("2 selected")
+    browser.click("Select spare")
     browser.see("1 selected")
     browser.click("Start")
     done(browser, "Start shop")
     browser.click("shop")
     browser.see("shop running", "h1")
-    browser.click("Delete")
+    look_at_dialog(browser, "Delete")
     submit(browser, "Delete")
     done(browser, "Delete shop")
-    browser.see("No machines yet")
-    assert not two.ask("vms")["vms"]
+    browser.see("spare stopped")
+    assert [vm["name"] for vm in two.ask("vms")["vms"]] == ["spare"]
 
     for section, text in (("Events", "node-b vm shop"), ("Audit log", "node-b vm.delete success")):
         visit(browser, section)
         browser.see(text, "tbody")
         look(browser, f"cluster-{section.split()[0].lower()}")
-        show_only(browser, one)
+        choose_node(browser, one)
         browser.wait(f"{NODE_CELLS}.length > 0 && {NODE_CELLS}.every((name) => name === 'node-a')")
+    browser.press("/")
+    browser.type("migrate/plan success")
+    browser.wait("""[...document.querySelectorAll('tbody tr')]
+        .every((row) => /vm.migrate.plan\\s+Dry run\\s+success/.test(row.innerText))""")
+    browser.see("first administrator", "tbody")
     visit(browser, "Alerts")
     browser.see("AlwaysOn node-b firing warning", "tbody")
     browser.see(MARKUP, "tbody")
     look(browser, "alerts")
-    show_only(browser, one)
+    choose_node(browser, one)
     browser.wait(f"!{NODE_CELLS}.includes('node-b')")
     two.kill()
     for section in ("Tasks", "Events", "Alerts", "Audit log"):
         visit(browser, section)
         browser.see("of node-b are missing", ".banner")
     look(browser, "missing-node")
+    visit(browser, "Quorum")
+    browser.see("spare node-b node-b")
+    browser.see("it has no fail-over")
+    look(browser, "quorum-node-lost")
+    browser.click("spare")
+    browser.see("it has no fail-over", ".banner")
+    look(browser, "stranded")
+    look_at_dialog(browser, "Recover")
+    submit(browser, "Recover", {"The host of node-b": True})
+    browser.see("spare stopped on node-a", "h1")
+    visit(browser, "Overview")
+    browser.click("node-b")
+    look_at_dialogs(browser, "Remove")
 
 
 def busy_link() -> PredictedLink:
@@ -285,6 +384,7 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.run("addEventListener('refresh', () => window.told = true)")
     wait_until(lambda: node.run("node", "uncordon") and browser.run("window.told"), every=0.3)
     browser.see("node-a up")
+    look_at_dialogs(browser, "Drain")
 
     visit(browser, "Images")
     browser.click("Upload image")
@@ -311,6 +411,31 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.wait("document.querySelectorAll('tbody tr').length === 1")
     browser.see("/nodes/node-a/node/cordon", "tbody")
 
+    absent = {"name": "fast", "path": "/srv/fast", "state": "absent", "why": "it is not mounted"}
+    browser.pretend("/api/v1/pools", {"pools": [absent]})
+    visit(browser, "Pools")
+    browser.see("fast Not shared absent")
+    look_at_dialogs(browser, "Accept")
+
+    visit(browser, "Tokens")
+    look_at_dialog(browser, "Create token")
+    submit(browser, "Create", {"Name": MARKUP, "Role": "viewer", "Valid on": "Only node-a"})
+    viewer = browser.wait("document.querySelector('dialog[open] [name=secret]').value")
+    look(browser, "secret")
+    browser.click("Close")
+    browser.click("Create token")
+    submit(browser, "Create", {"Name": "a mistake", "Expires": "Never"})
+    browser.click("Close")
+    browser.see("viewer all nodes active Never", "tbody")
+    assert viewer not in browser.run("document.documentElement.outerHTML")
+    look(browser, "tokens")
+    browser.press("/")
+    browser.type("mistake")
+    browser.wait("document.querySelectorAll('tbody tr').length === 1")
+    look_at_dialog(browser, "Revoke")
+    submit(browser, "Revoke")
+    browser.see("all nodes revoked", "tbody")
+
     show_many(browser, 1000)
     look(browser, "machines")
     browser.click("Next")
@@ -333,9 +458,28 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.press("Enter")
     browser.see("the token is unknown")
     look(browser, "login")
-    browser.fill("Token", node.json("token", "create", "looks", "--role", "viewer")["token"])
+    browser.run("document.querySelector('h1').append(document.createElement('button'))")
+    assert "button-name" in [one[0] for one in violations(browser)], "axe-core does look"
+    browser.fill("Token", viewer)
     browser.press("Enter")
     browser.see("No machines yet")
     assert not {"Create machine", "Audit log"} & set(browser.text().splitlines())
+    look(browser, "viewer")
+    sections = browser.run("[...document.querySelectorAll('nav a')].map((link) => link.innerText)")
+    assert "Quorum" in sections
+    for section in sections:
+        visit(browser, section)
+        browser.see(section, ".view h1")
+        assert not browser.run("document.querySelector('main [role=alert]')?.innerText"), section
+        assert not browser.run(
+            "[...document.querySelectorAll('.changes')].some((one) => one.offsetParent)"
+        )
+    for section in ("tokens", "audit"):
+        browser.run(f"location.hash = '/{section}'")
+        browser.see(section.title(), "h1")
+        browser.see("needs a token with the role admin")
+    denied = node.ask("audit?search=forbidden")["records"]
+    assert not denied, "the page asks for nothing that a viewer may not"
     node.kill()
+    browser.run("location.hash = '/pools'")
     browser.see("The node does not answer")

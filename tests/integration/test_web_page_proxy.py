@@ -9,7 +9,7 @@ import pytest
 
 from bench.browser import Browser
 from tests.integration.test_web_page import browser as browser
-from tests.integration.test_web_page import done, submit, visit
+from tests.integration.test_web_page import done, look, submit, visit
 from tests.integration.two_nodes import Pair, sparse_image
 from tests.nginx import PATH_PREFIX, SETTINGS, nginx
 
@@ -26,7 +26,7 @@ WATCH_SOCKETS = """
 
 
 @pytest.mark.slow
-def test_the_page_logs_in_uploads_and_gets_events_through_nginx(
+def test_the_page_logs_in_uploads_and_gets_events_and_outlasts_a_restart_through_nginx(
     stopped: Pair, browser: Browser, tmp_path: Path
 ) -> None:
     node = stopped[0]
@@ -35,7 +35,8 @@ def test_the_page_logs_in_uploads_and_gets_events_through_nginx(
     with nginx(tmp_path / "nginx", f"127.0.0.1:{node.ports['api']}") as proxy:
         browser.ask("Security.setIgnoreCertificateErrors", ignore=True)
         browser.ask("Page.addScriptToEvaluateOnNewDocument", source=WATCH_SOCKETS)
-        browser.log_in(proxy.url, (node.data / "secrets/admin.token").read_text().strip())
+        token = (node.data / "secrets/admin.token").read_text().strip()
+        browser.log_in(proxy.url, token)
         assert browser.run("location.pathname") == f"{PATH_PREFIX}/"
         [cookie] = browser.ask("Storage.getCookies")["cookies"]
         assert (cookie["path"], cookie["secure"]) == (f"{PATH_PREFIX}/api/v1", True)
@@ -47,6 +48,21 @@ def test_the_page_logs_in_uploads_and_gets_events_through_nginx(
         submit(browser, "Upload", {"File": image, "Kind": "Disk"})
         done(browser, "Upload image")
         browser.wait("received.some((event) => event.includes('small'))")
+
+        browser.see("small", "tbody")
+        browser.press("/")
+        browser.type("sma")
+        node.kill()
+        browser.see("a gateway reports status 502", "[role=alert]")
+        browser.see("small", "tbody")
+        look(browser, "outage")
+        browser.run("window.socketUrl = null")
+        node.start()
+        browser.see("Log in again", "dialog[open]")
+        look(browser, "login-again")
+        submit(browser, "Log in", {"Token": token})
+        browser.wait("!document.querySelector('[role=alert], dialog') && window.socketUrl")
+        assert browser.run("document.querySelector('[type=search]').value") == "sma"
 
     records = [json.loads(line) for line in node.run("audit", "export").splitlines()]
     by_page = [one for one in records if one.get("action") in ("session.open", "image.import")]

@@ -3,26 +3,70 @@
 // A view is a file of views/. Its default export takes the rest of the address and returns
 // `{title, load(), render(loaded)}`, and `every`: milliseconds between two loads, if not the usual.
 
-import { get, openSocket, user } from "./parts/api.js";
-import { h, update } from "./parts/dom.js";
+import { connection, get, getOptional, isTemporary, openSocket, sleep, user } from "./parts/api.js";
+import { h, refresh, update } from "./parts/dom.js";
+import { moment } from "./parts/format.js";
 import { navigation, SECTIONS } from "./parts/navigation.js";
-import { problem } from "./parts/widgets.js";
+import { empty, heading, problem } from "./parts/widgets.js";
 
-// The feed tells of this node alone: what other nodes do is asked for.
+// Not every change is an event.
 const EVERY = 4000;
 const SHORTEST_PAUSE = 400;
+const RETRY_MS = 2000;
+const CLOSED_FOR_TOKEN = 1008;
 
 const main = document.querySelector("main");
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const next = (name) => new Promise((resolve) => addEventListener(name, resolve, { once: true }));
 let current = null;
 
+function showFailure(title, error) {
+  update(main, [heading(title), problem(error, isTemporary(error) ? "Trying again…" : "Load the page again.")]);
+}
+
+/** The result of `read`, however long the node is away. */
+async function patiently(read, failed) {
+  for (; ; await sleep(RETRY_MS)) {
+    try {
+      return await read();
+    } catch (error) {
+      if (!isTemporary(error)) throw error;
+      failed(error);
+    }
+  }
+}
+
 function draw() {
-  const { view, loaded, error } = current;
+  const { view, loaded, loadedAt, error } = current;
   update(main, [
-    error && problem(error, loaded && "What follows may be out of date."),
+    !loaded && heading(view.title),
+    error && problem(error, `Trying again…${loaded ? ` What follows is as of ${moment(loadedAt)}.` : ""}`),
     loaded && h("div", { key: "view", class: "view" }, view.render(loaded)),
   ]);
+}
+
+const forbidden = ({ title, role }) => ({
+  title,
+  load: async () => true,
+  render: () => [heading(title), empty(`This view needs a token with the role ${role}.`)],
+});
+
+async function viewOf(section, rest) {
+  const { detail, role = user.role } = SECTIONS[section];
+  if (role !== user.role) return forbidden(SECTIONS[section]);
+  return (await import(`./views/${(rest[0] && detail) || section}.js`)).default(...rest.map(decodeURIComponent));
+}
+
+/** A browser never fetches a module again that has failed once. If the node was away, only loading anew helps. */
+async function recover(shown, title, cause) {
+  let wasAway = false;
+  const show = (error) => shown === current && showFailure(title, error);
+  const failed = (error) => {
+    wasAway = true;
+    show(error);
+  };
+  await patiently(() => shown === current && get("/session"), failed).catch(() => {});
+  if (wasAway && shown === current) location.reload();
+  else show(cause);
 }
 
 async function open() {
@@ -31,17 +75,15 @@ async function open() {
   const shown = (current = {});
   update(document.querySelector("nav"), navigation(section));
   try {
-    const file = (rest[0] && SECTIONS[section].detail) || section;
-    shown.view = (await import(`./views/${file}.js`)).default(...rest.map(decodeURIComponent));
+    shown.view = await viewOf(section, rest);
   } catch (error) {
-    shown.error = error;
-    return draw();
+    return recover(shown, SECTIONS[section].title, error);
   }
   for (let first = true; shown === current; first = false) {
     const changed = next("refresh");
     const began = performance.now();
     try {
-      Object.assign(shown, { loaded: await shown.view.load(), error: null });
+      Object.assign(shown, { loaded: await shown.view.load(), loadedAt: Date.now() / 1000, error: null });
     } catch (error) {
       shown.error = error;
     }
@@ -55,16 +97,27 @@ async function open() {
     draw();
     // A node that is slow to answer is asked less often, however many events come.
     await sleep(Math.min(SHORTEST_PAUSE + performance.now() - began, EVERY));
-    await Promise.race([changed, sleep((shown.view.every ?? EVERY) - SHORTEST_PAUSE)]);
+    const every = shown.error && isTemporary(shown.error) ? RETRY_MS : (shown.view.every ?? EVERY);
+    await Promise.race([changed, sleep(every - SHORTEST_PAUSE)]);
     if (document.hidden) await next("visibilitychange");
   }
 }
 
 function followEvents(pause = 1000) {
   const socket = openSocket("/events");
-  socket.onopen = () => (pause = 1000);
-  socket.onmessage = () => dispatchEvent(new Event("refresh"));
-  socket.onclose = () => setTimeout(followEvents, pause, Math.min(2 * pause, 60000));
+  socket.onopen = () => {
+    pause = 1000;
+    connection.interrupted = false;
+  };
+  socket.onmessage = refresh;
+  socket.onclose = async ({ code }) => {
+    connection.interrupted = code !== CLOSED_FOR_TOKEN;
+    refresh();
+    await sleep(pause);
+    // Waits for a new login too: each stream that is opened without one is a denial in the audit log.
+    await get("/version").catch(() => {});
+    followEvents(Math.min(2 * pause, 60000));
+  };
 }
 
 function focusSearch(event) {
@@ -73,11 +126,18 @@ function focusSearch(event) {
   main.querySelector("[type=search]")?.focus();
 }
 
+const read = (work) => patiently(work, (error) => showFailure("NovaCron", error));
+// The token behind an open session may have been revoked.
+const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? null : Promise.reject(error)));
+
 try {
-  // The token behind an open session may have been revoked.
-  const known = (await get("/session")).open && (await get("/whoami").catch(() => null));
-  if (!known) await (await import("./views/login.js")).logIn(main);
-  Object.assign(user, known || (await get("/whoami")));
+  let known = (await read(() => get("/session"))).open && (await read(whoami));
+  while (!known) {
+    await (await import("./views/login.js")).logIn(main);
+    known = await read(whoami);
+  }
+  const { nodes } = await read(() => getOptional("/nodes"));
+  Object.assign(user, known, { node: nodes?.[0].name ?? "this node" });
   document.body.dataset.role = user.role;
   addEventListener("hashchange", open);
   addEventListener("redraw", () => current.loaded && draw());
@@ -85,5 +145,5 @@ try {
   open();
   followEvents();
 } catch (error) {
-  update(main, problem(error, "Load the page again."));
+  showFailure("NovaCron", error);
 }

@@ -3,6 +3,7 @@
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const short = (value) => Number(value.toFixed(value < 100 ? 1 : 0));
 const known = (format) => (value) => (value == null ? "–" : format(value));
+const DAY = new Intl.DateTimeFormat([], { dateStyle: "medium" });
 const MOMENT = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "medium" });
 
 export const bytes = known((value) => {
@@ -11,6 +12,7 @@ export const bytes = known((value) => {
 });
 export const rate = known((value) => `${bytes(value)}/s`);
 export const percent = known((value) => `${short(value)} %`);
+export const day = known((seconds) => DAY.format(1000 * seconds));
 export const moment = known((seconds) => MOMENT.format(1000 * seconds));
 
 export const duration = known((seconds) => {
@@ -19,6 +21,27 @@ export const duration = known((seconds) => {
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
   return seconds < 172800 ? `${short(seconds / 3600)} h` : `${short(seconds / 86400)} days`;
 });
+
+export const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
+
+/** As people sort: node-2 before node-10. */
+export const ORDER = new Intl.Collator([], { numeric: true });
+export const byName = (things) => things.toSorted((a, b) => ORDER.compare(a.name, b.name));
+
+const INTERVALS = { d: 86400, h: 3600, m: 60, s: 1 };
+
+/** An interval for a field: `parseInterval` reads it back as the same. */
+export function exactInterval(seconds) {
+  const [unit, length] = Object.entries(INTERVALS).find(([, one]) => seconds % one === 0);
+  return `${seconds / length}${unit}`;
+}
+
+export function parseInterval(text) {
+  if (/^(off|0)$/i.test(text)) return 0;
+  const [, number, unit] = /^(\d+)\s*(s|sec|seconds?|m|min|minutes?|h|hours?|d|days?)$/i.exec(text) ?? [];
+  if (!unit) throw new Error("write a whole number and a unit, such as 30s, 5m or 1h; or off");
+  return number * INTERVALS[unit[0].toLowerCase()];
+}
 
 /** A size for a field: `parseSize` reads it back as the same. */
 export const exactSize = (value) =>

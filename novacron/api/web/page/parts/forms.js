@@ -75,15 +75,24 @@ export function ask(title, verb, fields, submit, look = "primary") {
     go.disabled = false;
   }
 
-  const footer = h("footer", {}, complaint, row(button("Cancel", () => dialog.close()), go));
+  const footer = h("div", { class: "footer" }, complaint, row(button("Cancel", () => dialog.close()), go));
   const form = h("form", { onsubmit }, h("h2", {}, title), fields, footer);
+  const dialog = openDialog(title, form);
+  dialog.addEventListener("close", () => closed.abort());
+}
+
+function openDialog(title, form) {
   const dialog = h("dialog", { "aria-label": title }, form);
-  dialog.onclose = () => {
-    closed.abort();
-    dialog.remove();
-  };
+  dialog.onclose = () => dialog.remove();
   document.body.append(dialog);
   dialog.showModal();
+  return dialog;
+}
+
+/** Show a result until the user closes it. */
+export function inform(title, content) {
+  const footer = h("div", { class: "footer" }, row(button("Close", () => dialog.close(), { class: "primary" })));
+  const dialog = openDialog(title, h("form", {}, h("h2", {}, title), content, footer));
 }
 
 /** Ask before something that cannot be taken back. */

@@ -1,8 +1,8 @@
 // Figures over time. Lines are SVG that stretches; all text is beside it, and keeps its size.
 
-import { get } from "./api.js";
+import { getOptional } from "./api.js";
 import { h, refresh, update } from "./dom.js";
-import { bytes, moment, percent, rate } from "./format.js";
+import { bytes, count, moment, percent, rate } from "./format.js";
 import { card, choice, empty, grid, note, row } from "./widgets.js";
 
 /** Runs of samples that have `name`: no line crosses a time of which nothing is known. */
@@ -15,8 +15,8 @@ function runs(samples, name, step) {
   return found;
 }
 
-/** `lines` maps members of the samples to their titles; `band` names a lower and an upper one. */
-export function graph({ samples, end, step_seconds: step }, lines, format, band = []) {
+/** `lines` maps members of the samples to their titles; `band` names a lower and an upper one; `whole` follows each value. */
+export function graph({ samples, end, step_seconds: step }, lines, format, { band = [], whole = "" } = {}) {
   const names = Object.keys(lines);
   const measured = samples.filter((sample) => sample[names[0]] != null);
   if (!measured.length) return empty("Nothing was measured in this time.");
@@ -31,7 +31,7 @@ export function graph({ samples, end, step_seconds: step }, lines, format, band 
     h("path", { class: look, d: runs(samples, name, step).map((run) => `M${outline(run)}h0`).join("") });
 
   const legend = (sample) => [
-    names.map((name, n) => h("span", { class: `badge line-${n}` }, `${lines[name]} ${format(sample[name])}`)),
+    names.map((name, n) => h("span", { class: `badge line-${n}` }, `${lines[name]} ${format(sample[name])} ${whole}`)),
     sample[band[0]] != null &&
       h("span", { class: "badge band" }, `Predicted ${band.map((name) => format(sample[name])).join(" to ")}`),
     note(moment(sample.at)),
@@ -72,20 +72,32 @@ export function graph({ samples, end, step_seconds: step }, lines, format, band 
 
 let span = "hour";
 
-/** Never fails: a node that is away or of an older release has no graphs, but still a view. */
-export const loadUsage = (subject) => get(`${subject}/usage?span=${span}`).catch((error) => ({ error }));
+/** Another node that is down or of an older release has no graphs, but still a view. */
+export const loadUsage = (subject) => getOptional(`${subject}/usage?span=${span}`);
 
-export function usageGraphs(title, usage) {
+/** The node counts 100 % for each busy CPU; the graph shows a share of all `cpus`. */
+function cpuGraph(usage, cpus, noun) {
+  const whole = `of ${count(cpus, noun)}`;
+  const scaled = (sample) => ({ ...sample, cpu_percent: sample.cpu_percent && sample.cpu_percent / cpus });
+  return graph({ ...usage, samples: usage.samples.map(scaled) }, { cpu_percent: "Busy" }, percent, { whole });
+}
+
+/** Of a `host` as /cluster/nodes has it, or of a `vm`. */
+export function usageGraphs(title, usage, { host, vm, tools }) {
   function choose(chosen) {
     span = chosen;
     refresh();
   }
-  if (usage.error) return empty(`No graphs: ${usage.error.message}`);
+  const spans = choice("Time span", [["hour", "Last hour"], ["day", "Last day"]], span, choose);
+  const head = row(h("h2", {}, title), tools, spans);
+  if (usage.error) return [head, empty(`No graphs: ${usage.error.message}`)];
+  // QEMU's own memory counts too, so a VM can use more than its size.
+  const whole = vm ? `of host memory, for a ${bytes(vm.memory_bytes)} VM` : `of ${host.memory_bytes ? bytes(host.memory_bytes) : "host memory"}`;
   return [
-    row(h("h2", {}, title), choice("Time span", [["hour", "Last hour"], ["day", "Last day"]], span, choose)),
+    head,
     grid(
-      card("Processors", graph(usage, { cpu_percent: "Of one processor" }, percent)),
-      card("Memory", graph(usage, { memory_bytes: "In use" }, bytes)),
+      card("CPU", vm ? cpuGraph(usage, vm.cpus, "vCPU") : cpuGraph(usage, host.cpus || 1, "CPU")),
+      card("Memory", graph(usage, { memory_bytes: "In use" }, bytes, { whole })),
       card("Disks", graph(usage, { read_bps: "Read", written_bps: "Written" }, rate)),
       card("Network", graph(usage, { received_bps: "Received", sent_bps: "Sent" }, rate)),
     ),

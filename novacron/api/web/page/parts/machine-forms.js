@@ -1,8 +1,10 @@
 // The dialogs that make, change and move a machine.
 
 import { call, get, on, path, post } from "./api.js";
+import { nodeChoices } from "./cluster.js";
 import { h, update } from "./dom.js";
-import { bytes, duration, exactSize } from "./format.js";
+import { failoverFields } from "./failover.js";
+import { byName, bytes, duration, exactSize } from "./format.js";
 import { ask, check, field, nameField, select, size } from "./forms.js";
 import { attempt } from "./notices.js";
 import { action, facts, note, problem, warning } from "./widgets.js";
@@ -24,7 +26,7 @@ export const ports = (vm) =>
 
 const resources = (vm) =>
   pair(
-    field("Processors", "cpus", { type: "number", min: 1, value: vm.cpus, parse: Number }),
+    field("vCPUs", "cpus", { type: "number", min: 1, value: vm.cpus, parse: Number }),
     size("Memory", "memory_bytes", { value: exactSize(vm.memory_bytes) }),
   );
 
@@ -66,7 +68,7 @@ export async function create(chosen) {
     resources({ cpus: 1, memory_bytes: 1024 ** 3 }),
     pair(
       size("Disk", "disk_bytes", { placeholder: "As the image", hint: "Give a size to install from a medium" }),
-      select("Node", "node", [["", "The best one"], ...open.map((node) => [node.node_id, node.name])]),
+      select("Node", "node", [["", "The best one"], ...nodeChoices(open)]),
     ),
     field("SSH public keys", "ssh_keys", { tag: "textarea", parse: lines, hint: "One on each line" }),
     h(
@@ -74,6 +76,7 @@ export async function create(chosen) {
       {},
       h("summary", {}, "More options"),
       behaviour({ publish: [] }),
+      failoverFields({}),
       pair(
         select("Firmware", "firmware", [["bios", "BIOS"], ["uefi", "UEFI"]]),
         select("Pool", "pool", named(pools), "local"),
@@ -86,6 +89,8 @@ export async function create(chosen) {
     check("Start it now", "start", true),
   ];
   ask("Create machine", "Create", fields, async ({ node, ...wanted }) => {
+    // The default; a node of an older release may not know the setting.
+    if (wanted.on_node_loss === "wait") delete wanted.on_node_loss;
     const answer = await post(`${on(node)}/vms`, wanted);
     location.hash = "/machines";
     return answer;
@@ -111,10 +116,10 @@ export async function move(vm) {
   const { nodes } = await get("/cluster/nodes");
   // A machine tells only the name of its node. Where several have that name, the forecast tells them apart.
   const twins = nodes.filter((node) => node.name === vm.node).length > 1;
-  const others = nodes.filter((node) => (twins || node.name !== vm.node) && node.status === "up");
+  const others = byName(nodes).filter((node) => (twins || node.name !== vm.node) && node.status === "up");
   if (!others.length) throw new Error(`${vm.name} cannot move: no other node is up`);
   const free = (node) => bytes(node.memory_limit_bytes - node.memory_committed_bytes);
-  const choices = others.map((node) => [node.node_id, `${node.name} (${node.address}), ${free(node)} free`]);
+  const choices = others.map((node) => [node.node_id, `${node.name} (${node.address}), ${free(node)} of memory free`]);
   const outlook = h("div", { role: "status" });
   let asked;
 

@@ -10,12 +10,15 @@ export const SECTIONS = {
   overview: { title: "Overview", detail: "node", icon: "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z" },
   machines: { title: "Machines", detail: "machine", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
   images: { title: "Images", icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
+  pools: { title: "Pools", icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
+  quorum: { title: "Quorum", icon: "M6 2h4v4H6zM2 10h4v4H2zM10 10h4v4h-4zM7 6l-3 4M9 6l3 4M6 12h4" },
   tasks: { title: "Tasks", icon: "M2 4l1 2 3-3M9 5h5M2 11l1 2 3-3M9 12h5" },
   events: { title: "Events", icon: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 5v3l2 2" },
   alerts: { title: "Alerts", icon: "M8 2l6 12H2zM8 7v3M8 12v.1" },
   links: { title: "Links", icon: "M2 5h12l-3-3M14 11H2l3 3" },
   components: { title: "Components", icon: "M1 8h3l2-5 4 10 2-5h3" },
   boot: { title: "Boot", icon: "M2 3h5M5 8h6M9 13h5" },
+  tokens: { title: "Tokens", role: "admin", icon: "M5 8a3 3 0 100 6 3 3 0 000-6zM7 9l7-7M11 5l2 2" },
   audit: { title: "Audit log", role: "admin", icon: "M3 2h10v12H3zM6 6h4M6 10h4" },
 };
 
@@ -24,7 +27,8 @@ const root = document.documentElement;
 root.dataset.theme = localStorage.theme ?? "";
 
 async function logOut() {
-  await call("DELETE", "/session");
+  // A restart of the node has ended the login already.
+  await call("DELETE", "/session").catch((error) => error.status === 401 || Promise.reject(error));
   location.reload();
 }
 
@@ -49,7 +53,7 @@ export function navigation(current) {
     h(
       "footer",
       {},
-      note(`Logged in as ${user.role}`),
+      note(`Logged in as ${user.role}\non ${user.node}`),
       choice("Theme", THEMES, root.dataset.theme, useTheme),
       button("Log out", () => attempt(logOut)),
     ),

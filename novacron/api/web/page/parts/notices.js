@@ -1,11 +1,13 @@
 // What became of what the user asked for, in a corner of every view.
 
-import { get, path, post } from "./api.js";
+import { get, isTemporary, path, post, sleep } from "./api.js";
 import { h, refresh, update } from "./dom.js";
 import { bytes, duration, rate } from "./format.js";
 import { action, badge, button, failure, note, row } from "./widgets.js";
 
 const SUCCESS_STAYS = 5000;
+const RETRY_MS = 2000;
+const MAX_RETRIES = 300;
 
 export const isActive = (task) => task.state === "waiting" || task.state === "running";
 export const cancel = (task) => attempt(() => post(path`/tasks/${task.id}/cancel`));
@@ -40,12 +42,21 @@ export function progress(task) {
   return [bar, note(parts.filter(Boolean).join(" · "))];
 }
 
-/** The task once it has ended. It does not use `wait`: a browser has six connections to a node. */
+/**
+ * The task once it has ended, also over a restart of its node. `see(task, error)` gets each state, and why
+ * there is no newer one. It does not use `wait`: a browser has six connections to a node.
+ */
 export async function ended(task, see) {
-  for (let pause = 100; isActive(task); pause = Math.min(1.5 * pause, 800)) {
-    see?.(task);
-    await new Promise((resolve) => setTimeout(resolve, pause));
-    task = await get(path`/tasks/${task.id}`);
+  let failed;
+  for (let pause = 100, retries = 0; isActive(task); pause = Math.min(1.5 * pause, 800)) {
+    see?.(task, failed);
+    await sleep(failed ? RETRY_MS : pause);
+    try {
+      [task, failed, retries] = [await get(path`/tasks/${task.id}`), null, 0];
+    } catch (error) {
+      if (!isTemporary(error) || ++retries > MAX_RETRIES) throw error;
+      failed = error;
+    }
   }
   return task;
 }
@@ -57,7 +68,9 @@ export async function follow(title, { task }) {
   const show = notice(title);
   try {
     const canceller = () => action("Cancel task", () => cancel(task));
-    const last = await ended(task, (now) => show("working", progress(now), canceller()));
+    const last = await ended(task, (now, error) =>
+      error ? show("unknown", error.message, note("Trying again…")) : show("working", progress(now), canceller()),
+    );
     show(last.state, progress(last));
   } catch (error) {
     show("unknown", error.message, note("The task may go on: see Tasks."));

@@ -1,16 +1,27 @@
 // Tables. A column is `{title, value(item), cell(item)}`: the value is searched, sorted by and
-// exported, and shown where there is no cell. `minor` columns give way on a phone, `long` ones wrap.
+// exported, and shown where there is no cell. `minor` columns give way on a phone, `long` ones hold
+// sentences, `wraps` ones lists; `unlisted` ones are only searched and exported.
+// `end` and `tight` ones hold buttons and check boxes, which viewers do not see.
 
 import { h, redraw } from "./dom.js";
-import { csv } from "./format.js";
-import { button, empty, note, row, search } from "./widgets.js";
+import { csv, ORDER } from "./format.js";
+import { button, empty, list, note, row, search } from "./widgets.js";
 
 const PAGE = 50;
-const ORDER = new Intl.Collator([], { numeric: true });
 const compare = (a, b) => (typeof a === "number" ? a - b : ORDER.compare(a ?? "", b ?? ""));
 
-const look = (column) => ["minor", "long", "end", "tight"].filter((name) => column[name]).join(" ");
-const plainHead = (column) => h("th", { class: look(column) }, column.head?.() ?? column.title);
+const look = (column) => ["minor", "long", "wraps", "end", "tight"].filter((name) => column[name]).join(" ");
+const plainHead = (column) =>
+  h("th", { class: look(column) }, column.head?.() ?? column.title ?? h("span", { class: "unseen" }, "Actions"));
+
+/** A minor column of the names that `of(item)` gives. */
+export const listColumn = (title, of) => ({
+  title,
+  minor: true,
+  wraps: true,
+  value: (item) => of(item).join(", "),
+  cell: (item) => list(of(item)),
+});
 
 export function table(columns, items, none, head = plainHead) {
   if (!items.length) return empty(none);
@@ -21,7 +32,9 @@ export function table(columns, items, none, head = plainHead) {
       columns.map((column) => h("td", { class: look(column) }, (column.cell ?? column.value)(item))),
     );
   const heads = h("thead", {}, h("tr", {}, columns.map(head)));
-  return h("div", { class: "table", key: "table" }, h("table", {}, heads, h("tbody", {}, items.map(line))));
+  const whole = h("table", {}, heads, h("tbody", {}, items.map(line)));
+  // Focusable, so that keys can scroll it sideways.
+  return h("div", { class: "table", key: "table", tabindex: 0 }, whole);
 }
 
 export function exportButton(name, columns, items) {
@@ -65,7 +78,7 @@ export class Listing {
     const find = (text) => this.#change({ words: text.toLowerCase().split(/\s+/) });
     return [
       row(search(find), tools, found.length > 0 && exportButton(this.name, this.columns, found)),
-      table(this.columns, shown, items.length ? "Nothing fits the search." : none, this.#head),
+      table(this.columns.filter((one) => !one.unlisted), shown, items.length ? "Nothing fits the search." : none, this.#head),
       last > 0 &&
         row(
           note(`${page * PAGE + 1}–${page * PAGE + shown.length} of ${found.length}`),

@@ -3,10 +3,13 @@
 import { h } from "./dom.js";
 
 const TONES = {
-  good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected"],
+  good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected",
+    "active", "available", "enabled", "serves", "has quorum", "quorum kept"],
   busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working"],
-  warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied", "pending", "warning"],
-  bad: ["failed", "failure", "unhealthy", "unresponsive", "firing", "critical"],
+  warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied", "pending", "warning",
+    "new", "waits for the others"],
+  bad: ["failed", "failure", "unhealthy", "unresponsive", "firing", "critical",
+    "absent", "down", "does not answer", "no quorum", "quorum lost"],
 };
 
 export function badge(state) {
@@ -24,6 +27,9 @@ export const button = (text, onclick, attributes) =>
 export const action = (text, onclick, look = "") =>
   button(text, onclick, { class: `changes ${look}` });
 
+/** For a column that wraps: lines break between the names, not at their hyphens. */
+export const list = (names) => names.map((name, n) => [n > 0 && ", ", h("span", { class: "name" }, name)]);
+
 export const row = (...children) => h("div", { class: "row" }, children);
 export const note = (text) => text && h("small", {}, text);
 export const heading = (title, ...more) => h("header", {}, h("h1", {}, title), row(more));
@@ -40,9 +46,10 @@ export function facts(values) {
   return h("dl", {}, given.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 }
 
-export function share(used, limit, format = String) {
+/** `what` says what the limit is, or what the part is of it: "1 of 16 allowed". */
+export function share(used, limit, what, format = String) {
   if (!limit) return "–";
-  const text = `${format(used)} of ${format(limit)}`;
+  const text = `${format(used)} of ${format(limit)} ${what}`;
   const look = used > 0.9 * limit && "warn";
   return [text, h("progress", { value: used, max: limit, class: look, "aria-label": text })];
 }

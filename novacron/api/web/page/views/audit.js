@@ -1,26 +1,44 @@
 // Who did what on all nodes. The nodes search: a log may be larger than a browser can hold.
 
-import { get } from "../parts/api.js";
+import { get, getOptional } from "../parts/api.js";
 import { missingNodes, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { h, refresh } from "../parts/dom.js";
 import { moment } from "../parts/format.js";
 import { exportButton, table } from "../parts/table.js";
 import { badge, button, heading, note, row, search, warning } from "../parts/widgets.js";
 
-/** Of machines and nodes, by id: the page calls by id, and so the log has those. */
+/** Of VMs, nodes and tokens, by id: the log has those. */
 let names;
 const named = (target) => target.split("/").map((part) => names.get(part) ?? part).join("/");
 
+/** An actor is token:ID, and token:ID@NODE where that node forwarded the call. */
+const tokenOf = (record) => /^token:([^@]+)/.exec(record.actor)?.[1];
+
 async function loadNames() {
-  const [{ vms, elsewhere }, { nodes }] = await Promise.all(["/cluster/vms?fresh=false", "/nodes"].map(get));
-  return new Map([...vms, ...elsewhere, ...nodes].map((one) => [one.id ?? one.node_id, one.name]));
+  const answers = await Promise.all(["/cluster/vms?fresh=false", "/nodes", "/tokens"].map(getOptional));
+  const { vms = [], elsewhere = [], nodes = [], tokens = [] } = Object.assign({}, ...answers);
+  return new Map([...vms, ...elsewhere, ...nodes, ...tokens].map((one) => [one.id ?? one.node_id, one.name]));
+}
+
+/** Another node's own tokens are known only from the records of that node. */
+function learnTokenNames(records) {
+  for (const record of records) {
+    if (record.details.token_name) names.set(tokenOf(record), record.details.token_name);
+  }
+}
+
+function actor(record) {
+  const id = tokenOf(record);
+  const from = record.details.client || record.source;
+  const text = id && names.has(id) ? names.get(id) : record.actor.replace(/[^:@]+$/, named);
+  return [h("span", { title: record.actor }, text), note([record.details.user, from && `from ${named(from)}`].filter(Boolean).join(" "))];
 }
 
 const COLUMNS = [
   { title: "No.", minor: true, value: (record) => record.seq },
   { title: "Time", value: (record) => record.time, cell: (record) => moment(Date.parse(record.time) / 1000) },
   NODE_COLUMN,
-  { title: "Action", value: (record) => record.action },
+  { title: "Action", value: (record) => record.action, cell: (record) => [record.action, note(record.details.dry_run && "Dry run")] },
   { title: "Outcome", value: (record) => record.outcome, cell: (record) => badge(record.outcome) },
   {
     title: "Target",
@@ -28,17 +46,18 @@ const COLUMNS = [
     value: (record) => record.target,
     cell: (record) => [h("span", { title: record.target }, named(record.target)), note(record.details.why)],
   },
-  { title: "By", long: true, value: (record) => record.actor, cell: (record) => [record.actor, note(record.source)] },
+  { title: "By", long: true, value: (record) => record.actor, cell: actor },
 ];
 
 const EXPORTED = [
   ...COLUMNS,
+  { title: "Token", value: (record) => names.get(tokenOf(record)) },
   { title: "From", value: (record) => record.source },
   { title: "Details", value: (record) => JSON.stringify(record.details) },
 ];
 
 export default () => {
-  const naming = loadNames().catch(() => new Map());
+  let known;
   let words = "";
   let chosen = "";
   /** The cursor of each page after the first. */
@@ -53,10 +72,11 @@ export default () => {
     title: "Audit log",
     every: 15000,
     async load() {
-      names = await naming;
+      names = known ??= await loadNames();
       const pages = trail;
       const query = { search: words, limit: 50, ...(chosen && { node: chosen }), ...(pages.length && { cursor: pages.at(-1) }) };
       const [page, { nodes }] = await Promise.all([`/cluster/audit?${new URLSearchParams(query)}`, "/nodes"].map(get));
+      learnTokenNames(page.records);
       return { pages, nodes, ...page };
     },
     render: ({ pages, nodes, records, cursor, more, damaged, missing_nodes }) => [

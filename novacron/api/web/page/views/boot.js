@@ -1,9 +1,10 @@
-// A boot of this node as a waterfall.
+// A boot of one node as a waterfall.
 
 import { get, path } from "../parts/api.js";
+import { perNode } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { duration, moment } from "../parts/format.js";
-import { badge, card, choice, heading, note, problem, row, warning } from "../parts/widgets.js";
+import { badge, card, choice, note, problem, row, warning } from "../parts/widgets.js";
 
 const LEGEND = { "line-0": "working", "line-1": "on the critical path", idle: "waiting", bad: "failed" };
 
@@ -46,17 +47,12 @@ function waterfall(report) {
   );
 }
 
-export default (id) => ({
-  title: "Boot",
-  every: 60000,
-  load: () => Promise.all([get(id ? path`/boot/reports/${id}` : "/boot"), get("/boot/reports")]),
-  render([report, { reports }]) {
-    const boots = reports.map((one) => [one.boot_id, `${moment(one.started)} (${duration(one.seconds)})`]);
-    return [
-      heading(
-        ["Boot", badge(report.state)],
-        choice("Boot", boots, report.boot_id, (other) => (location.hash = `/boot/${other}`)),
-      ),
+function render([report, { reports }]) {
+  const boots = reports.map((one) => [one.boot_id, `${moment(one.started)} (${duration(one.seconds)})`]);
+  return {
+    badge: badge(report.state),
+    tools: choice("Boot", boots, report.boot_id, (other) => (location.hash = `/boot/${other}`)),
+    content: [
       report.failure && problem(report.failure),
       report.degraded.map(({ name, why }) => warning(`${name} was degraded: ${why}`)),
       card(
@@ -64,6 +60,19 @@ export default (id) => ({
         waterfall(report),
         row(Object.entries(LEGEND).map(([look, text]) => h("span", { class: `badge ${look}` }, text))),
       ),
-    ];
-  },
-});
+    ],
+  };
+}
+
+export default (id) =>
+  perNode({
+    title: "Boot",
+    every: 60000,
+    async load({ prefix }) {
+      const kept = await get(`${prefix}/boot/reports`);
+      // The address may name a boot of the node that was chosen before.
+      const has = id && kept.reports.some((one) => one.boot_id.startsWith(id));
+      return [await get(prefix + (has ? path`/boot/reports/${id}` : "/boot")), kept];
+    },
+    render,
+  });

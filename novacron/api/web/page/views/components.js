@@ -1,9 +1,10 @@
-// The parts of this node, and why one does not serve in full.
+// The parts of one node, and why one does not serve in full.
 
 import { get } from "../parts/api.js";
+import { perNode } from "../parts/cluster.js";
 import { duration } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { badge, failure, heading, note, warning } from "../parts/widgets.js";
+import { badge, failure, note, warning } from "../parts/widgets.js";
 
 const stateOf = ({ state, health }) => (state === "ready" && health.state !== "unknown" ? health.state : state);
 const well = (part) => ["ready", "healthy"].includes(stateOf(part));
@@ -21,12 +22,12 @@ const COLUMNS = [
   { title: "Started in", minor: true, cell: (part) => duration(part.start_seconds) },
 ];
 
-export default () => ({
-  title: "Components",
-  load: () => Promise.all([get("/components"), get("/status")]),
-  render: ([{ components }, status]) => [
-    heading(["Components", badge(status.state)]),
-    status.warnings.map((text) => warning(text)),
-    table(COLUMNS, components.toSorted((a, b) => well(a) - well(b))),
-  ],
-});
+export default () =>
+  perNode({
+    title: "Components",
+    load: ({ prefix }) => Promise.all([get(`${prefix}/components`), get(`${prefix}/status`)]),
+    render: ([{ components }, status]) => ({
+      badge: badge(status.state),
+      content: [status.warnings.map((text) => warning(text)), table(COLUMNS, components.toSorted((a, b) => well(a) - well(b)))],
+    }),
+  });

@@ -1,12 +1,13 @@
 // The images of all nodes. A node fetches one that it lacks, or uses it in place in a shared pool.
 
 import { call, get, path, post, upload } from "../parts/api.js";
+import { clusterHeading } from "../parts/cluster.js";
 import { h, update } from "../parts/dom.js";
-import { bytes, moment } from "../parts/format.js";
+import { bytes, day, ORDER } from "../parts/format.js";
 import { ask, confirm, field, nameField, prepare, select } from "../parts/forms.js";
 import { create } from "../parts/machine-forms.js";
-import { Listing } from "../parts/table.js";
-import { action, heading, share } from "../parts/widgets.js";
+import { listColumn, Listing } from "../parts/table.js";
+import { action, note, share } from "../parts/widgets.js";
 
 const KINDS = { disk: "Disk", iso: "Installation medium", boot: "Kernel or initial file system" };
 
@@ -21,7 +22,7 @@ function send() {
   const fields = [field("File", "file", { type: "file", required: true }), described(), bar];
   ask("Upload image", "Upload", fields, ({ file, ...wanted }, signal) => {
     const query = new URLSearchParams({ ...wanted, file: file.name, size: file.size });
-    const show = ({ loaded }) => update(bar, share(loaded, file.size, bytes));
+    const show = ({ loaded }) => update(bar, share(loaded, file.size, "sent", bytes));
     return upload(`/images/upload?${query}`, file, show, signal).finally(() => update(bar, []));
   });
 }
@@ -37,14 +38,19 @@ const remove = (image) =>
   );
 
 const COLUMNS = [
-  { title: "Name", value: (image) => image.reference },
+  {
+    title: "Name",
+    long: true,
+    value: (image) => image.reference,
+    cell: (image) => [image.reference, note(image.source !== image.name && image.source)],
+  },
   { title: "Kind", minor: true, value: (image) => image.kind },
   { title: "Size", value: (image) => image.file_bytes, cell: (image) => bytes(image.file_bytes) },
-  { title: "Nodes", minor: true, value: (image) => image.nodes.join(", ") },
-  { title: "Pools", minor: true, value: (image) => [...new Set(image.copies.map(({ pool }) => pool))].join(", ") },
-  { title: "Used by", minor: true, long: true, value: (image) => image.uses.join(", ") },
-  { title: "Source", minor: true, long: true, value: (image) => image.source },
-  { title: "Added", minor: true, value: (image) => image.created_at, cell: (image) => moment(image.created_at) },
+  listColumn("Nodes", (image) => image.nodes.toSorted(ORDER.compare)),
+  listColumn("Pools", (image) => [...new Set(image.copies.map(({ pool }) => pool))]),
+  listColumn("Used by", (image) => image.uses),
+  { title: "Source", unlisted: true, value: (image) => image.source },
+  { title: "Added", minor: true, value: (image) => image.created_at, cell: (image) => day(image.created_at) },
   {
     end: true,
     cell: (image) => [
@@ -60,7 +66,7 @@ export default () => {
     title: "Images",
     load: () => get("/cluster/images"),
     render: ({ images }) => [
-      heading("Images", action("Import from URL", download), action("Upload image", send, "primary")),
+      clusterHeading("Images", action("Import from URL", download), action("Upload image", send, "primary")),
       listing.render(images, "No images yet. Upload a cloud image or an installation medium."),
     ],
   };

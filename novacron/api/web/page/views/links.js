@@ -1,10 +1,11 @@
-// The ways from this node to others: what each carries, and what it is expected to.
+// The ways from one node to others: what each carries, and what it is expected to.
 
 import { get } from "../parts/api.js";
-import { moment, rate } from "../parts/format.js";
+import { perNode } from "../parts/cluster.js";
+import { byName, moment, rate } from "../parts/format.js";
 import { graph } from "../parts/graph.js";
 import { table } from "../parts/table.js";
-import { badge, card, empty, facts, heading, note } from "../parts/widgets.js";
+import { badge, card, empty, facts, note } from "../parts/widgets.js";
 
 const FLOWS = [
   { title: "Sending", cell: (flow) => `${flow.kind} ${flow.name}` },
@@ -17,7 +18,7 @@ function history(all) {
   // Samples are of the seconds under load, which may be days apart: the last five minutes of them.
   const end = all.at(-1).at;
   const samples = all.filter((sample) => sample.at > end - 300);
-  return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, ["low_bps", "high_bps"]);
+  return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, { band: ["low_bps", "high_bps"] });
 }
 
 const shown = ({ band, ...link }) =>
@@ -36,12 +37,12 @@ const shown = ({ band, ...link }) =>
     link.flows.length > 0 && table(FLOWS, link.flows),
   );
 
-export default () => ({
-  title: "Links",
-  every: 1000,
-  load: () => get("/links?history=300"),
-  render: ({ links }) => [
-    heading("Links"),
-    links.length ? links.map(shown) : empty("No links yet. One opens when this node sends a machine or a file."),
-  ],
-});
+export default () =>
+  perNode({
+    title: "Links",
+    every: 1000,
+    load: ({ prefix }) => get(`${prefix}/links?history=300`),
+    render: ({ links }, node) => ({
+      content: links.length ? byName(links).map(shown) : empty(`No links yet. One opens when ${node.name} sends a VM or a file.`),
+    }),
+  });

@@ -1,8 +1,10 @@
 // One machine, on whichever node it is.
 
-import { call, get, path, post, user } from "../parts/api.js";
+import { call, get, getOptional, path, post, user } from "../parts/api.js";
 import "../parts/consoles.js";
 import { h } from "../parts/dom.js";
+import { exportVm } from "../parts/export.js";
+import { editFailover, failoverFacts, recoverButton } from "../parts/failover.js";
 import { bytes, duration, exactSize, moment } from "../parts/format.js";
 import { ask, check, confirm, nameField, prepare, size } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
@@ -11,6 +13,7 @@ import { table } from "../parts/table.js";
 import { action, badge, card, empty, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
 
 function actions(vm) {
+  if (vm.stranded) return recoverButton(vm);
   const clone = () =>
     ask(`Clone ${vm.name}`, "Clone", [nameField(`${vm.name}-2`), check("Start it now", "start")], (wanted) =>
       post(`${of(vm)}/clone`, wanted),
@@ -28,12 +31,14 @@ function actions(vm) {
     vm.state === "running" && [power(vm, "Restart"), power(vm, "Pause")],
     action("Move", () => prepare(() => move(vm))),
     action("Edit", () => edit(vm)),
+    action("Fail-over", () => editFailover(vm)),
     action("Clone", clone),
+    action("Export", () => exportVm(vm)),
     action("Delete", () => confirm(`Delete ${vm.name}`, "Delete", loss, remove)),
   ];
 }
 
-const summary = (vm, usage) => [
+const summary = (vm, usage, forecast) => [
   grid(
     card(
       "Machine",
@@ -42,7 +47,6 @@ const summary = (vm, usage) => [
         Image: vm.image,
         "Up for": vm.uptime_seconds && duration(vm.uptime_seconds),
         "Last end": vm.last_exit,
-        Replica: vm.replica && (vm.replica.why || `on ${vm.replica.node ?? "–"}, of ${moment(vm.replica.copied_at)}`),
         Created: moment(vm.created_at),
         Id: vm.id,
       }),
@@ -50,7 +54,7 @@ const summary = (vm, usage) => [
     card(
       "Hardware",
       facts({
-        Processors: `${vm.cpus}${vm.accelerator === "tcg" ? ", emulated" : ""}`,
+        vCPUs: `${vm.cpus}${vm.accelerator === "tcg" ? ", emulated" : ""}`,
         Memory: bytes(vm.memory_bytes),
         Firmware: vm.firmware.toUpperCase(),
         Network: vm.nics.map((nic) => `${nic.bridge ?? "behind the host"} (${nic.mac})`).join(", "),
@@ -58,12 +62,14 @@ const summary = (vm, usage) => [
         "Published ports": ports(vm),
       }),
     ),
+    card("Fail-over and replication", failoverFacts(vm, forecast.nodes)),
   ),
-  usageGraphs("Load", usage),
+  usageGraphs("Load", usage, { vm }),
 ];
 
 function look(vm, tag) {
   if (user.role === "viewer") return empty("Consoles need a token with the role operator.");
+  if (vm.stranded) return empty(`Its node ${vm.node} is down.`);
   if (tag === "guest-screen" && vm.display === "none") {
     return empty("This machine has no screen. Give it one under Edit, then start it again.");
   }
@@ -110,7 +116,7 @@ function disks(vm) {
     { title: "Kind", minor: true, value: (disk) => disk.kind },
     { title: "Pool", minor: true, value: (disk) => disk.pool },
     { title: "Size", cell: (disk) => bytes(disk.size_bytes) },
-    { title: "Used", minor: true, cell: (disk) => bytes(disk.used_bytes) },
+    { title: "Used in the pool", minor: true, cell: (disk) => bytes(disk.used_bytes) },
     {
       end: true,
       cell: (disk) => disk.kind === "disk" && [action("Grow", () => grow(disk)), action("Delete", () => remove(disk))],
@@ -135,21 +141,23 @@ export default (id, asked) => {
     title: "Machine",
     async load() {
       const loaded = await Promise.all([get(of({ id })), tab === "Summary" && loadUsage(of({ id }))]);
-      this.title = loaded[0].name;
-      return loaded;
+      const [vm] = loaded;
+      this.title = vm.name;
+      const failsOver = tab === "Summary" && vm.on_node_loss === "restart";
+      return [...loaded, failsOver ? await getOptional("/cluster/forecast") : {}];
     },
-    render: ([vm, usage]) => [
+    render: ([vm, usage, forecast]) => [
       heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], actions(vm)),
       [
         vm.why,
-        vm.exposed,
+        vm.exposed && !vm.stranded && `It would not fail over now: ${vm.exposed}`,
         vm.pending_rollback,
         vm.restart_needed && "Some changes wait for the next start.",
       ].map(
         (text) => text && warning(text),
       ),
       h("nav", { class: "tabs", "aria-label": "Machine" }, Object.keys(TABS).map(tabLink)),
-      TABS[tab](vm, usage),
+      TABS[tab](vm, usage, forecast),
     ],
   };
 };

@@ -1,21 +1,22 @@
 // The machines of all nodes.
 
 import { call, get, post } from "../parts/api.js";
+import { clusterHeading } from "../parts/cluster.js";
 import { h, redraw, refresh } from "../parts/dom.js";
-import { bytes, duration } from "../parts/format.js";
+import { byName, bytes, duration } from "../parts/format.js";
 import { ask, confirm, prepare } from "../parts/forms.js";
 import { create, force, of, power } from "../parts/machine-forms.js";
 import { ended, notice } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
-import { action, badge, heading, link, note, share, warning } from "../parts/widgets.js";
+import { action, badge, link, note, share, warning } from "../parts/widgets.js";
 
 const NEXT = { stopped: "Start", running: "Stop", paused: "Resume" };
 
 const COLUMNS = [
   { title: "Name", value: (vm) => vm.name, cell: (vm) => link(vm.name, "machines", vm.id) },
-  { title: "State", value: (vm) => vm.state, cell: (vm) => badge(vm.state) },
+  { title: "State", wraps: true, value: (vm) => vm.state, cell: (vm) => [badge(vm.state), note(vm.why)] },
   { title: "Node", value: (vm) => vm.node },
-  { title: "Processors", minor: true, value: (vm) => vm.cpus },
+  { title: "vCPUs", minor: true, value: (vm) => vm.cpus },
   { title: "Memory", minor: true, value: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) },
   { title: "Image", minor: true, value: (vm) => vm.image },
   { title: "Addresses", minor: true, value: (vm) => vm.addresses.join(" ") },
@@ -32,7 +33,7 @@ async function forEach(title, vms, begin) {
   show("working");
   for (const vm of vms) begun.push(await begin(vm).catch(fail(vm)));
   for (const [n, vm] of vms.entries()) {
-    show("working", share(n, vms.length));
+    show("working", share(n, vms.length, "VMs done"));
     const task = begun[n] && (await ended(begun[n].task).catch(fail(vm)));
     if (task && task.state !== "done") failures.push(`${vm.name}: ${task.error?.what ?? task.state}`);
   }
@@ -69,7 +70,7 @@ export default () => {
     return h("input", { type: "checkbox", class: "changes", "aria-label": label, checked, onchange });
   }
 
-  const boxes = { tight: true, head: () => box("Select all", found), cell: (vm) => box(`Select ${vm.name}`, [vm]) };
+  const boxes = { tight: true, head: () => [h("span", { class: "unseen" }, "Selected"), box("Select all", found)], cell: (vm) => box(`Select ${vm.name}`, [vm]) };
   const listing = new Listing("machines", [boxes, ...COLUMNS], "Name");
   return {
     title: "Machines",
@@ -81,8 +82,8 @@ export default () => {
       const chosen = found.filter((vm) => selected.has(vm.id));
       const none = ["No machines yet. Add an ", link("image", "images"), ", then create a machine from it."];
       return [
-        heading("Machines", action("Create machine", () => prepare(create), "primary")),
-        nodes.map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
+        clusterHeading("Machines", action("Create machine", () => prepare(create), "primary")),
+        byName(nodes).map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
         listing.render(all, none, chosen.length > 0 && actionsFor(chosen)),
       ];
     },

@@ -1,13 +1,12 @@
 // One node of the cluster as a host of machines.
 
-import { get, on, post } from "../parts/api.js";
+import { call, get, getOptional, on, path, post } from "../parts/api.js";
+import { memoryShare, poolShare, stateOf, vcpuShare } from "../parts/capacity.js";
 import { h } from "../parts/dom.js";
-import { bytes } from "../parts/format.js";
-import { ask, field } from "../parts/forms.js";
+import { ask, confirm, field } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { attempt } from "../parts/notices.js";
-import { action, card, facts, grid, heading, share, warning } from "../parts/widgets.js";
-import { stateOf } from "./overview.js";
+import { action, card, facts, grid, heading, warning } from "../parts/widgets.js";
 
 function actions(node) {
   const send = (verb) => (body) => post(`${on(node.node_id)}/node/${verb.toLowerCase()}`, body);
@@ -20,7 +19,16 @@ function actions(node) {
   ];
 }
 
-const space = (pool) => [`Pool ${pool.name}`, pool.why || share(pool.size_bytes - pool.free_bytes, pool.size_bytes, bytes)];
+function removal(node) {
+  const meaning = "Only for a host that is gone for good. Its VMs with fail-over restart on other nodes, and it loses its vote.";
+  async function remove() {
+    await call("DELETE", path`/cluster/nodes/${node.node_id}`);
+    location.hash = "/quorum";
+  }
+  return action("Remove", () => confirm(`Remove ${node.name}`, "Remove", meaning, remove));
+}
+
+const space = (pool) => [`Pool ${pool.name}`, pool.why || poolShare(pool)];
 
 export default (id) => ({
   title: "Node",
@@ -29,10 +37,10 @@ export default (id) => ({
     if (!node) throw new Error(`There is no node ${id}`);
     this.title = node.name;
     if (node.status !== "up") return [node, { pools: [] }];
-    return Promise.all([node, get(`${on(id)}/pools`), loadUsage(`${on(id)}/node`)]);
+    return Promise.all([node, getOptional(`${on(id)}/pools`), loadUsage(`${on(id)}/node`)]);
   },
-  render: ([node, { pools }, usage]) => [
-    heading([node.name, stateOf(node)], node.status === "up" && actions(node)),
+  render: ([node, { pools = [] }, usage]) => [
+    heading([node.name, stateOf(node)], node.status === "up" ? actions(node) : node.status === "unknown" && removal(node)),
     (node.why || node.reason) && warning(node.why || node.reason),
     grid(
       card(
@@ -50,12 +58,12 @@ export default (id) => ({
       card(
         "Capacity",
         facts({
-          Processors: share(node.cpus_committed, node.cpus_limit),
-          Memory: share(node.memory_committed_bytes, node.memory_limit_bytes, bytes),
+          "vCPUs allocated": vcpuShare(node),
+          "Memory allocated": memoryShare(node),
           ...Object.fromEntries(pools.map(space)),
         }),
       ),
     ),
-    usage && usageGraphs("Load", usage),
+    usage && usageGraphs("Load", usage, { host: node }),
   ],
 });

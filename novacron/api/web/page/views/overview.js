@@ -1,22 +1,22 @@
 // The cluster at a glance.
 
-import { get } from "../parts/api.js";
+import { get, getOptional } from "../parts/api.js";
+import { memoryShare, stateOf, vcpuShare } from "../parts/capacity.js";
+import { chosenNode, nodeChooser } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
-import { bytes } from "../parts/format.js";
+import { byName, bytes, count } from "../parts/format.js";
 import { prepare } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { create } from "../parts/machine-forms.js";
 import { table } from "../parts/table.js";
-import { action, badge, card, heading, link, note, share, warning } from "../parts/widgets.js";
-
-export const stateOf = (node) => badge(node.status === "up" && node.cordoned ? "cordoned" : node.status);
+import { action, card, heading, link, note, warning } from "../parts/widgets.js";
 
 const COLUMNS = [
   { title: "Node", cell: (node) => link(node.name, "overview", node.node_id) },
-  { title: "State", cell: (node) => [stateOf(node), note(node.why || node.reason)] },
-  { title: "Running", cell: ({ vms }) => (vms ? `${vms.running} of ${vms.all}` : "–") },
-  { title: "Processors", minor: true, cell: (node) => share(node.cpus_committed, node.cpus_limit) },
-  { title: "Memory", minor: true, cell: (node) => share(node.memory_committed_bytes, node.memory_limit_bytes, bytes) },
+  { title: "State", wraps: true, cell: (node) => [stateOf(node), note(node.why || node.reason)] },
+  { title: "Running", cell: ({ vms }) => (vms ? `${vms.running} of ${count(vms.all, "VM")}` : "–") },
+  { title: "vCPUs allocated", minor: true, cell: vcpuShare },
+  { title: "Memory allocated", minor: true, cell: memoryShare },
   { title: "Network", minor: true, value: (node) => node.mode },
   { title: "Release", minor: true, value: (node) => node.version },
 ];
@@ -24,25 +24,45 @@ const COLUMNS = [
 function tiles(nodes) {
   const up = nodes.filter((node) => node.status === "up");
   const sum = (figure, of = up) => of.reduce((total, node) => total + (figure(node) ?? 0), 0);
-  const tile = (title, part, whole) => card(title, h("strong", {}, part), ` of ${whole}`);
+  const total = (name) => sum((node) => node[name]);
+  const tile = (title, part, whole, more) => card(title, h("strong", {}, part), ` of ${whole}`, note(more));
+  const hosts = (name, text) => total(name) > 0 && `Hosts that are up have ${text(total(name))}`;
   return h(
     "div",
     { class: "tiles", key: "tiles" },
-    tile("Nodes up", up.length, nodes.length),
-    tile("Machines running", sum((node) => node.vms?.running), sum((node) => node.vms?.all, nodes)),
-    tile("Processors given", sum((node) => node.cpus_committed), sum((node) => node.cpus_limit)),
-    tile("Memory given", bytes(sum((node) => node.memory_committed_bytes)), bytes(sum((node) => node.memory_limit_bytes))),
+    tile("Nodes up", up.length, count(nodes.length, "node")),
+    tile("Machines running", sum((node) => node.vms?.running), count(sum((node) => node.vms?.all, nodes), "VM")),
+    tile("vCPUs allocated", total("cpus_committed"), `${total("cpus_limit")} allowed`, hosts("cpus", (n) => count(n, "CPU"))),
+    tile(
+      "Memory allocated",
+      bytes(total("memory_committed_bytes")),
+      `${bytes(total("memory_limit_bytes"))} allowed`,
+      hosts("memory_bytes", bytes),
+    ),
   );
+}
+
+function firing(alerts) {
+  const found = alerts.filter((alert) => alert.state === "firing");
+  const names = [...new Set(found.map((alert) => `${alert.name} on ${alert.node}`))];
+  const text = names.slice(0, 5).join(", ") + (names.length > 5 ? ", …" : "");
+  return found.length > 0 && warning(link(`${count(found.length, "alert")} firing`, "alerts"), `: ${text}`);
 }
 
 export default () => ({
   title: "Overview",
-  load: () => Promise.all([get("/cluster/nodes"), get("/status"), loadUsage("/node")]),
-  render: ([{ nodes }, status, usage]) => [
-    heading("Overview", action("Create machine", () => prepare(create), "primary")),
-    status.degraded.map(({ name, why }) => warning(link(name, "components"), ` is degraded: ${why}`)),
+  async load() {
+    const [{ nodes }, { alerts = [] }] = await Promise.all([get("/cluster/nodes"), getOptional("/cluster/alerts")]);
+    const node = chosenNode(nodes);
+    const [{ degraded = [] }, usage] = await Promise.all([getOptional(`${node.prefix}/status`), loadUsage(`${node.prefix}/node`)]);
+    return { nodes, alerts, node, degraded, usage };
+  },
+  render: ({ nodes, alerts, node, degraded, usage }) => [
+    heading(["Overview", note("of all nodes")], action("Create machine", () => prepare(create), "primary")),
+    firing(alerts),
+    degraded.map(({ name, why }) => warning(link(name, "components"), ` is degraded on ${node.name}: ${why}`)),
     tiles(nodes),
-    table(COLUMNS, nodes, "No node is known."),
-    usageGraphs(`Load of ${nodes[0]?.name ?? "this node"}`, usage),
+    table(COLUMNS, byName(nodes), "No node is known."),
+    usageGraphs(`Load of ${node.name}`, usage, { host: node, tools: nodeChooser(nodes, node) }),
   ],
 });

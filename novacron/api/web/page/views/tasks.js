@@ -1,11 +1,11 @@
 // What all nodes are doing, and did last.
 
-import { get } from "../parts/api.js";
-import { missingNodes } from "../parts/cluster.js";
+import { get, user } from "../parts/api.js";
+import { clusterHeading, missingNodes } from "../parts/cluster.js";
 import { duration, moment } from "../parts/format.js";
 import { cancel, isActive, progress } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
-import { action, badge, heading } from "../parts/widgets.js";
+import { action, badge } from "../parts/widgets.js";
 
 const took = (task) => task.finished_at && task.finished_at - task.created_at;
 
@@ -22,16 +22,14 @@ const COLUMNS = [
 
 export default () => {
   const listing = new Listing("tasks", COLUMNS);
-  let own;
   return {
     title: "Tasks",
     async load() {
-      own ??= (await get("/nodes")).nodes[0].name;
       const { tasks, elsewhere, missing_nodes } = await get("/cluster/tasks");
-      const all = [...tasks.map((task) => ({ ...task, node: own })), ...elsewhere];
+      const all = [...tasks.map((task) => ({ ...task, node: user.node })), ...elsewhere];
       this.every = all.some(isActive) ? 1000 : null;
       return [all.sort((a, b) => isActive(b) - isActive(a) || b.created_at - a.created_at), missing_nodes];
     },
-    render: ([tasks, missing]) => [heading("Tasks"), missingNodes(missing, "tasks"), listing.render(tasks, "No tasks yet.")],
+    render: ([tasks, missing]) => [clusterHeading("Tasks"), missingNodes(missing, "tasks"), listing.render(tasks, "No tasks yet.")],
   };
 };

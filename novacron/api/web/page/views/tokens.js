@@ -1,0 +1,85 @@
+// The tokens of this node and of the cluster. No node forwards calls about its own tokens.
+
+import { call, get, path, post, user } from "../parts/api.js";
+import { h, update } from "../parts/dom.js";
+import { moment } from "../parts/format.js";
+import { ask, confirm, field, inform, select } from "../parts/forms.js";
+import { Listing } from "../parts/table.js";
+import { action, badge, button, heading, note, row, warning } from "../parts/widgets.js";
+
+const DAY_SECONDS = 86400;
+const ROLES = [
+  ["viewer", "viewer: reads"],
+  ["operator", "operator: runs VMs and nodes"],
+  ["admin", "admin: also manages tokens and reads the audit log"],
+];
+const LIFETIMES = [[DAY_SECONDS, "1 day"], [30 * DAY_SECONDS, "30 days"], [365 * DAY_SECONDS, "1 year"], ["", "Never"]];
+
+const when = (time) => moment(Date.parse(time) / 1000);
+
+/** The secret is in this dialog alone, and gone with it. */
+function showSecret(name, secret) {
+  const label = field("Secret", "secret", { tag: "textarea", readonly: true, rows: 3 }, secret);
+  const status = h("small", { role: "status" });
+  async function copy() {
+    label.control.select();
+    try {
+      await navigator.clipboard.writeText(secret);
+      update(status, "Copied");
+    } catch {
+      // Browsers give the clipboard only to pages on TLS or localhost.
+      update(status, "Press Ctrl+C to copy it");
+    }
+  }
+  inform(`Token ${name}`, [warning("Copy the secret now. It is not shown again."), label, row(button("Copy", copy), status)]);
+}
+
+function create() {
+  const fields = [
+    field("Name", "name", { required: true, hint: "What it is for. The audit log shows it" }),
+    select("Role", "role", ROLES),
+    select("Valid on", "scope", [["cluster", "All nodes"], ["node", `Only ${user.node}`]]),
+    select("Expires after", "ttl", LIFETIMES, 30 * DAY_SECONDS, { parse: Number }),
+  ];
+  ask("Create token", "Create", fields, async (wanted) => showSecret(wanted.name, (await post("/tokens", wanted)).secret));
+}
+
+function revoke(token) {
+  const own = token.id === user.name ? " You are logged in with it, and will be logged out." : "";
+  confirm(`Revoke ${token.name}`, "Revoke", `Whoever uses this token is refused from now on.${own}`, () =>
+    call("DELETE", path`/tokens/${token.id}`),
+  );
+}
+
+const COLUMNS = [
+  {
+    title: "Name",
+    long: true,
+    value: (token) => token.name,
+    cell: (token) => [token.name, note(token.id === user.name && "Your login")],
+  },
+  { title: "Id", minor: true, value: (token) => token.id },
+  {
+    title: "Role",
+    value: (token) => token.role,
+    cell: (token) => [token.role, note(token.resources.filter((one) => one !== "*").join("\n"))],
+  },
+  { title: "Valid on", value: (token) => (token.scope === "cluster" ? "all nodes" : user.node) },
+  { title: "State", value: (token) => token.state, cell: (token) => badge(token.state) },
+  { title: "Expires", minor: true, value: (token) => token.expires, cell: (token) => (token.expires ? when(token.expires) : "Never") },
+  { end: true, cell: (token) => token.state === "active" && action("Revoke", () => revoke(token)) },
+];
+
+export default () => {
+  const listing = new Listing("tokens", COLUMNS, "Name");
+  return {
+    title: "Tokens",
+    load: () => get("/tokens"),
+    render: ({ tokens, cluster_unavailable }) => [
+      heading(["Tokens", note(`of the cluster and of ${user.node}`)], action("Create token", create, "primary")),
+      cluster_unavailable && warning(`The tokens of the cluster are missing: ${cluster_unavailable}`),
+      listing.render(tokens, "No tokens."),
+      note("A token that is valid on one other node alone is listed on that node's page."),
+    ],
+  };
+};
