@@ -558,18 +558,22 @@ class MigrationSource:
         await self._resume(vm, stopped=stopped)
 
     async def _was_recovered(self, vm: Vm) -> bool:
-        """Whether its shared pool shows a fail-over or `vm recover` since, or cannot tell. The VM then has to
-        pass the check of its owner, as at any start."""
+        """Whether its shared pool shows a fail-over, `vm recover` or further migration since, or cannot tell.
+        The VM then has to pass the check of its owner, as at any start."""
         if not any(pool.name == vm.pool and pool.shared for pool in self._pools.all()):
             return False
         try:
             await self._pools.require_present([vm.pool])
             found = await read_pool_records(self._pools, vm.id, vm.pool)
-            newer = [one.vm() for one in found if one.generation > vm.current_generation()]
+            newer = [one for one in found if one.generation > vm.current_generation()]
+            takeovers = [taken for one in newer if (taken := one.vm().last_takeover())]
         except VmError:
             return True
-        taken_at = vm.taken.at if vm.taken else None
-        return any(one.taken is not None and one.taken.at != taken_at for one in newer)
+        # Whoever cancels says only that the destination does not run it.
+        if vm.move is not None and any(one.node != vm.move.node for one in newer):
+            return True
+        known = vm.last_takeover()
+        return any(known is None or taken.at != known.at for taken in takeovers)
 
 
 def _handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from novacron.orchestration.catalog.records import TAKEOVERS, VMS
+from novacron.orchestration.catalog.records import TAKEOVERS, VMS, VmRecord
 from novacron.orchestration.catalog.settling import settle
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA, Description
 from novacron.orchestration.migration.source import Settle
@@ -261,6 +261,31 @@ async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster
         await a.boot()
         await a.parts.migration._take_back(Settle(id=db.id, stopped=False), overrule=cancelled)
         assert await a.failover._ownership.successor(db.id) == "b"
+
+
+@pytest.mark.parametrize(
+    ("node", "taken_at", "overruled"), [("b", 1.0, True), ("b", 2.0, False), ("c", 1.0, False)]
+)
+async def test_a_cancelled_settlement_overrules_only_the_destinations_own_arrival(
+    host, tmp_path, node, taken_at, overruled
+):
+    host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": ("team",)}
+    async with host.running() as parts:
+        db = await create(parts, "db", pool="team", start=False)
+        taken = Taken(node="d", node_name="d", at=1.0)
+        move = Move(id="move", node="b", node_name="b", state="leaving")
+        await parts.inventory.update(db.id, move=move, taken=taken, generation=5)
+        # After a migration, a fail-over shows only as an earlier one.
+        there = db.model_copy(
+            update={"earlier_takeover": taken.model_copy(update={"at": taken_at})}
+        )
+        record = VmRecord(
+            name="db", node=node, node_name=node, generation=9, spec=there.model_dump(mode="json")
+        )
+        body = record.model_dump_json().encode()
+        await driver_for(parts.pools, "team").write_record(db.id, node, body)
+        await parts.migration._take_back(Settle(id=db.id, stopped=False), overrule=True)
+        assert (parts.inventory.machine("db").generation > 9) == overruled
 
 
 async def test_image_locks_return_once_the_old_qemu_has_released_them(host):
