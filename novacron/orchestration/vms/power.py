@@ -281,7 +281,8 @@ class Power:
         if self._tasks.busy(vm.id) or vm.id in self._locking:
             return False
         migrating = vm.move is not None and vm.move.state != "arrived"
-        if migrating or guest.state not in ("running", "paused"):
+        # A QEMU that the fence has frozen shows as paused, but answers nothing.
+        if migrating or guest.held or guest.state not in ("running", "paused"):
             return False
         with _announced(self._locking, vm.id):
             if not await acquire_locks(self._pools, vm, guest):

@@ -3,6 +3,7 @@
 import contextlib
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -84,3 +85,11 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
         assert (state(parts, "db")["state"], parts.power.guests[vm.id]) == ("running", guest)
         open_files = [str(fd.readlink()) for fd in Path(f"/proc/{guest.process.pid}/fd").iterdir()]
         assert not [file for file in open_files if file.endswith(".qcow2 (deleted)")]
+
+
+async def test_a_frozen_qemu_is_not_asked_to_take_its_locks(host):
+    async with host.running() as parts:
+        vm = await create(parts, "db", start=False)
+        await parts.inventory.update(vm.id, taken=Taken(node="a", node_name="a", at=1.0))
+        without_monitor = SimpleNamespace(id=vm.id, state="paused", held="there is no quorum")
+        assert not await parts.power._try_locks(without_monitor)
