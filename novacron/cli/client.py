@@ -181,10 +181,12 @@ class NodeClient(Endpoint):
         if status < 400 and answer is not None:
             return answer
         failure = self.error_of(doing and f"the node refused to {doing}", status, body)
+        problem = answer if isinstance(answer, dict) else {}
+        code = str(problem.get("code"))
+        if code.endswith(".outcome_unknown"):
+            raise failure  # It says so itself, and knows best where to look.
         # Earlier releases say it by the code alone.
-        in_doubt = isinstance(answer, dict) and (
-            answer.get("outcome") == "unknown" or answer.get("code") == "api.deadline"
-        )
+        in_doubt = problem.get("outcome") == "unknown" or code == "api.deadline"
         if changes and (in_doubt or isinstance(failure, GatewayError) or status < 300):
             raise _outcome_unknown(failure, path)
         raise failure

@@ -15,6 +15,8 @@ from novacron.api.rest.problems import (
     problem_of,
     status_of,
 )
+from novacron.cluster.state.errors import StateUnknownError
+from novacron.database.store import DatabaseOutcomeUnknownError
 from novacron.errors import ApiError, DatabaseError, NovaCronError
 
 AXIS = {
@@ -73,3 +75,13 @@ def test_refusals_carry_the_headers_http_wants_with_them() -> None:
     assert dict(problem_of(MethodError("no", allowed="GET")).headers)[b"allow"] == b"GET"
     busy = type("Busy", (ApiError, errors.TransientError), {})("busy")
     assert dict(problem_of(busy).headers)[b"retry-after"] == b"1"
+
+
+@pytest.mark.parametrize(
+    "kind", [errors.UnansweredError, StateUnknownError, DatabaseOutcomeUnknownError]
+)
+def test_no_client_is_invited_to_repeat_a_change_that_may_have_been_made(
+    kind: type[NovaCronError],
+) -> None:
+    problem = problem_of(kind("no answer"))
+    assert (problem.status, problem.members["outcome"], problem.headers) == (503, "unknown", [])

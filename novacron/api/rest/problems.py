@@ -82,6 +82,8 @@ def status_of(error: NovaCronError) -> int:
 def problem_of(error: NovaCronError) -> Problem:
     """The answer to a call that failed with *error*; not for one that maps to 500."""
     status = status_of(error)
+    # The database and the cluster's state say it by the code, which also survives forwarding.
+    in_doubt = isinstance(error, UnansweredError) or error.code.endswith(".outcome_unknown")
     headers: list[tuple[bytes, bytes]] = []
     if isinstance(error, UnauthenticatedError):
         headers.append((b"www-authenticate", b'Bearer realm="novacron"'))
@@ -94,14 +96,14 @@ def problem_of(error: NovaCronError) -> Problem:
         headers.append((b"upgrade", b"websocket"))
     elif isinstance(error, StreamInvalidError):
         headers.append((b"sec-websocket-version", b"13"))  # RFC 6455, 4.4
-    elif status == 503 and not isinstance(error, UnansweredError):
+    elif status == 503 and not in_doubt:
         headers.append((b"retry-after", b"%d" % RETRY_AFTER))
     members: dict[str, Any] = {
         "code": error.code,
         "remedy": error.remedy or None,
         "key": error.key or None,
     }
-    if isinstance(error, UnansweredError):
+    if in_doubt:
         members["outcome"] = "unknown"
     if isinstance(error, InvalidRequestError):
         members["errors"] = [
