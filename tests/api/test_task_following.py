@@ -9,7 +9,8 @@ import trio
 import trio.testing
 
 from novacron.orchestration.events import KEPT, Events
-from novacron.orchestration.hosts import forwarder
+from novacron.orchestration.hosts import forwarder, restarts
+from novacron.orchestration.hosts.calls import CALL
 from novacron.security import Role
 from tests.api.calling import calling
 from tests.api.grpc.client import connected, waited
@@ -76,6 +77,20 @@ async def test_the_feed_follows_a_task_of_another_node_and_resumes_on_any(pair: 
     for node, after in ((pair.a, second["number"]), (pair.b, second["number"]), (pair.b, 0)):
         async with serving(node.api()), opened(node, f"{ITS_EVENTS}&after={after}") as stream:
             assert states(await take(stream)) == ["done"]
+
+
+async def test_the_feed_outlasts_a_restart_of_the_tasks_node(
+    pair: Pair,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(restarts, "RETRY_SECONDS", 0.01)
+    async with serving(pair.a.api()), opened(pair.a, ITS_EVENTS) as stream:
+        assert states(await take(stream)) == ["running"]
+        pair.board.cut = (CALL.method, "answer")
+        pair.there.tasks.advance("done")
+        await pair.board.broke.wait()
+        pair.board.mend()
+        assert states(await take(stream)) == ["done"]
 
 
 async def test_long_polls_and_grpc_follow_a_task_of_another_node(pair: Pair) -> None:  # noqa: F811

@@ -18,6 +18,7 @@ from novacron import observe
 from novacron.api.errors import FeedFullError
 from novacron.http.websocket import WebSocket, text_frames
 from novacron.orchestration.events import Event, Events
+from novacron.orchestration.hosts.restarts import read_patiently
 
 if TYPE_CHECKING:
     from novacron.api.task_events import TaskEvents
@@ -63,11 +64,11 @@ class Feed:
         )
 
     async def serve_task(self, task: TaskEvents, after: int | None, stream: WebSocket) -> None:
-        """As :meth:`serve`, for the events of one task."""
+        """As :meth:`serve`, for the events of one task, also while its node restarts."""
 
         async def follow(position: int | None) -> None:
             while not task.ended:
-                page = await task.read(position, TASK_WAIT_SECONDS)
+                page = await read_patiently(partial(task.read, position, TASK_WAIT_SECONDS))
                 position = page["next"]
                 for event in page["events"]:
                     await stream.tell(event)
