@@ -125,6 +125,16 @@ async def test_a_node_that_hangs_keeps_its_machines_and_holds_nobody_up(board, a
     assert len(c.asked) > 1
 
 
+async def test_a_node_that_has_just_started_calls_no_vm_unknown(board, autojump_clock, monkeypatch):
+    a, b = Host(board, "a"), Host(board, "b", "db")
+    b.hangs = True
+    with pytest.raises(VmUnresponsiveError):
+        await a.neighbours.owner("db")
+    monkeypatch.setattr(neighbours, "START_SECONDS", 0.0)
+    with pytest.raises(VmNotFoundError):
+        await a.neighbours.owner("db")
+
+
 async def test_what_has_not_changed_is_not_told_again(board, autojump_clock):
     a, b = Host(board, "a"), Host(board, "b", "db")
     async with trio.open_nursery() as nursery:

@@ -35,6 +35,8 @@ LONG_PATIENCE: Final = 5.0
 """The same where nobody waits for it."""
 EVERY: Final = 15.0
 """Seconds between two looks that nobody asked for, so that something is known of a node that fails."""
+START_SECONDS: Final = 60.0
+"""For so long after its start, this node expects to hear of the others' VMs."""
 BEFORE: Final = "0.1.0"
 """The last release whose nodes know nothing of this."""
 
@@ -108,6 +110,7 @@ class Neighbours:
         self._known: dict[str, Neighbour] = {}
         self._reports: dict[str, _Report] = {}
         """The last of each node that has come by gossip."""
+        self._started_at = time.monotonic()
         HOST_READ.serve(peers, self._answer)
 
     async def run(self) -> None:
@@ -332,7 +335,7 @@ class Neighbours:
         Raises:
           VmNotFoundError: none has it that can be asked.
           VmInvalidError: several have one of that name.
-          VmUnresponsiveError: one had it and does not answer.
+          VmUnresponsiveError: one had it and does not answer, or has not answered yet after this one's start.
         """
         for one in self.known():
             # By its whole id there is nothing to compare, and it may be asked for often.
@@ -348,8 +351,16 @@ class Neighbours:
             if one.state == "answers" or still_has_name(one, id, name)
         } or found
         if not found:
-            mute = [one.node.name for one in self.known() if one.node.id not in search.answered]
-            self._check_unknown(reference, mute)
+            mute = [one for one in self.known() if one.node.id not in search.answered]
+            unheard = [one.node.name for one in mute if one.host is None]
+            if unheard and time.monotonic() - self._started_at < START_SECONDS:
+                # A client that waits out a restart must not conclude that its VM is deleted.
+                raise VmUnresponsiveError(
+                    f"cannot find the VM {reference} yet",
+                    why=f"this node has just started, and has not heard from {', '.join(unheard)}",
+                    remedy="try again; `novacron nodes` shows which nodes are up",
+                )
+            self._check_unknown(reference, [one.node.name for one in mute])
             return None
         if len(found) > 1:
             vms = [(id, name, one.node.name) for id, (one, name) in found.items()]
