@@ -317,6 +317,7 @@ class Drains:
             context.progress(f"asking {node.name} for machines of this node")
             try:
                 answer = await RETURN.call(self._peers, node.id, ReturnRequest())
+                expected = set(answer.left)
                 while answer.left:
                     context.progress(f"{node.name} sends {', '.join(answer.left[:5])}")
                     await trio.sleep(1)
@@ -324,6 +325,13 @@ class Drains:
                         partial(RETURN.call, self._peers, node.id, ReturnRequest(look=True))
                     )
                 stayed += answer.stayed
+                # A migration that fails at its hand-over erases the mark by which that node lists a VM.
+                expected -= {vm.name for vm in self._inventory.machines.values()}
+                expected -= {line.partition(": ")[0] for line in answer.stayed}
+                stayed += [
+                    f"{name}: it has not come back; see `novacron task list --all`"
+                    for name in sorted(expected)
+                ]
             except NovaCronError as exc:
                 stayed.append(f"{node.name}: {exc}")
         await context.commit(result={"stayed": stayed})
