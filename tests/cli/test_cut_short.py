@@ -198,6 +198,12 @@ def test_events_outlast_an_outage_without_gaps_or_repeats(command: Run, rest: An
     assert status == 1, "the 404 after them ends it"
 
 
+def test_events_after_a_number_fail_if_some_are_lost(command: Run, rest: Answers) -> None:
+    rest.otherwise = (200, {"events": [{"time": 9}], "next": 9, "lost": True})
+    assert command("events --json --after 5")[:2] == (1, '{"time": 9}\n')
+    assert command("events --json")[0] == 0, "it promises only those that are kept"
+
+
 def test_a_task_that_is_lost_from_sight_is_named(
     command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -326,6 +332,25 @@ def test_a_reader_that_left_does_not_turn_a_failure_into_success(
         patch.setattr(sys, "stdout", output)
         output.write("failed")
         assert printing(lambda: 1) == 1
+
+
+@pytest.mark.parametrize(("line", "status"), [("vm export web -", 1), ("vm exec -n web false", 3)])
+def test_a_reader_that_left_hides_neither_a_cut_archive_nor_a_commands_status(
+    command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch, line: str, status: int
+) -> None:
+    def export(peer: Peer) -> None:
+        peer.send(b"whole")
+        peer.send({"end": True, "sha256": hashlib.sha256(b"whole").hexdigest()})
+        peer.close()
+
+    rest.streams[f"{API}/vms/{VM}/export"] = export
+    answer = {"exit_code": 3, "stdout": "YWI=", "stderr": "", "truncated": False}
+    rest.by_path[f"{API}/vms/web/exec"] = (200, answer)
+    reading, writing = os.pipe()
+    os.close(reading)
+    with open(writing, "w") as output, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", output)
+        assert command(line)[0] == status
 
 
 def test_a_short_write_is_continued() -> None:

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode
 
+from novacron import exits
 from novacron.cli.actions import add_asking_options, add_node_action
 from novacron.cli.cluster_wide import add_cluster_option, read_cluster, warn, warn_of_missing
 from novacron.cli.follower import POLL, Follower
@@ -39,6 +40,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron events web --watch", "all about web, and more as it comes"),
             ("novacron events --kind vm,task --after 1766078482113 --json", "go on in a script"),
         ],
+        {"1": "it failed, or events after --after are lost; the rest is printed"},
     )
     parser.add_argument(
         "name", nargs="?", metavar="NAME", help="only about what has this name or id"
@@ -84,7 +86,7 @@ def show_events(args: argparse.Namespace) -> int:
     if not args.json:
         print(_LINE.format(*_HEADS))
     while True:
-        if answer["lost"] and query["after"]:
+        if lost := answer["lost"] and query["after"]:
             warn(
                 f"events after {query['after']} may be missing: the node restarted, or has dropped them"
             )
@@ -92,7 +94,7 @@ def show_events(args: argparse.Namespace) -> int:
             if event["time"] >= args.since:
                 print(json.dumps(event) if args.json else _line(event))
         if not args.follow:
-            return 0
+            return exits.FAILED if lost else exits.OK
         sys.stdout.flush()
         time.sleep(POLL)
         query |= {"after": answer["next"], "wait": HOLD}

@@ -11,6 +11,7 @@ import sys
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers, duration
 from novacron.cli.streams import StreamBrokenError, run
 from novacron.errors import ApiError, NovaCronError
+from novacron.standard_streams import give_up_output
 
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
 _LOG = 1024 * 1024
@@ -409,12 +411,19 @@ def run_command(args: argparse.Namespace) -> int:
         too_large = error.key == "api.max_request_bytes" and body.get("input")
         print_error(_input_too_large(args.name, error) if too_large else error)
         return _NOT_RUN
-    if args.json:
-        print(as_json(answer))
-    else:
-        for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr)):
-            write_fully(stream.buffer, b64decode(answer[name]))
-            stream.flush()
+    # A reader that leaves (`| head`) must not hide the command's errors and status.
+    try:
+        if args.json:
+            print(as_json(answer))
+        else:
+            write_fully(sys.stdout.buffer, b64decode(answer["stdout"]))
+        sys.stdout.flush()
+    except BrokenPipeError:
+        give_up_output()
+    if not args.json:
+        with suppress(BrokenPipeError):
+            write_fully(sys.stderr.buffer, b64decode(answer["stderr"]))
+            sys.stderr.flush()
     if answer["truncated"]:
         # Only a node of an earlier release returns part of an output.
         print("novacron: the output is incomplete: the node truncated it", file=sys.stderr)

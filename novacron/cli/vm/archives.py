@@ -21,6 +21,7 @@ from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.streams import StreamBrokenError, open_stream, run
 from novacron.cli.task_progress import Work
 from novacron.cli.vm.arguments import name
+from novacron.standard_streams import give_up_output
 
 _MOST_RESTARTS = 3
 """Times that an export to a file begins again after a cut."""
@@ -62,9 +63,7 @@ def export_vm(args: argparse.Namespace) -> int:
     with Work(args) as work:
         vm = work.follower.first(lambda: work.client.get(f"vms/{part(args.name)}", ""))
         if args.file == "-":
-            check_output_is_open()
-            # What was written cannot be taken back, so a cut ends it.
-            work.follower.reopening(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
+            _export_to_output(work, vm)
             return 0
         path = _target(args, vm)
         try:
@@ -80,6 +79,22 @@ def export_vm(args: argparse.Namespace) -> int:
     elif not args.quiet:
         print(f"{cell(vm['name'])} is in {path}, {size(length)}")
     return 0
+
+
+def _export_to_output(work: Work, vm: Mapping[str, Any]) -> None:
+    check_output_is_open()
+    try:
+        # What was written cannot be taken back, so a cut ends it.
+        work.follower.reopening(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
+        sys.stdout.flush()
+    except BrokenPipeError as exc:
+        # Unlike the first lines of a table, a part of an archive is of no use.
+        give_up_output()
+        raise StreamBrokenError(
+            f"the export of {vm['name']} is incomplete",
+            why="the program that reads standard output ended first",
+            remedy="look at that program's errors",
+        ) from exc
 
 
 def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
