@@ -25,7 +25,9 @@ The interface of one NovaCron node. Every call but the three probes needs a toke
 (`Authorization: Bearer …`, made with `novacron token create`) or a node's client certificate.
 A call about a machine or a task may be made to any node, whichever has it; `{vm}` may also be
 NAME@NODE. Where a call takes the header `Novacron-Node`, that names the node that is to answer.
-Errors are problem documents (RFC 9457)."""
+Errors are problem documents (RFC 9457).
+OpenAPI cannot describe WebSockets: `/api/v1/vms/{vm}/console`, `/api/v1/vms/{vm}/screen`,
+`/api/v1/vms/{vm}/port/{port}` and the feed at `/api/v1/events`. `x-novacron.streams` has their parameters."""
 
 PROBLEM = {
     "type": "object",
