@@ -57,17 +57,22 @@ def is_proxied(scope: Scope) -> bool:
     return "proxy_scheme" in scope["state"] or any(name in marks for name, _ in scope["headers"])
 
 
-def foreign_site(scope: Scope, login_origin: str = "") -> str:
+def foreign_site(scope: Scope, login_origin: str = "", *, is_download: bool = False) -> str:
     """The site whose page makes the request of *scope*, if it is another than is asked; else empty.
     Programs send no ``Origin``.
 
     *login_origin* is that of the page which opened the request's session. It decides where ``Host`` has the
     same name and no port: proxies drop the port (nginx's ``$host``), and every port is a site of its own.
+
+    A download is a plain GET, which has no ``Origin``, and without TLS no ``Sec-Fetch-Site`` either. With a
+    browser's session it then counts as foreign unless its ``Referer`` is the node's page.
     """
     origin = find_header(scope["headers"], b"origin")
     if origin is None:
         fetched = find_header(scope["headers"], b"sec-fetch-site")
-        return "another site" if fetched in (b"cross-site", b"same-site") else ""
+        if fetched is not None or not (is_download and login_origin):
+            return "another site" if fetched in (b"cross-site", b"same-site") else ""
+        origin = b"/".join((find_header(scope["headers"], b"referer") or b"").split(b"/")[:3])
     host = find_header(scope["headers"], b"host") or b""
     scheme, _, site = origin.decode("latin-1").lower().partition("://")
     default = {"http": ":80", "https": ":443"}.get(scheme, "")

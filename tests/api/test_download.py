@@ -55,6 +55,19 @@ async def test_refusals_export_nothing(node: Node) -> None:
     assert "success" not in outcomes(node, "vm.export")
 
 
+async def test_only_the_nodes_page_exports_with_a_browsers_cookie(node: Node) -> None:
+    """Without TLS, an image on a page of another port has the cookie, and no Origin or Sec-Fetch-Site."""
+    async with served(node) as client:
+        own = base_url(node)
+        await client.post("/api/v1/session", headers={"origin": own})
+        del client.headers["authorization"]
+        for foreign in ({}, {"referer": "http://127.0.0.1:1/"}):
+            assert (await client.get(EXPORT, headers=foreign)).status_code == 403
+        assert "started" not in outcomes(node, "vm.export")
+        for page in ({"referer": f"{own}/vms/"}, {"sec-fetch-site": "same-origin"}):
+            assert (await client.get(EXPORT, headers=page)).content == ARCHIVE
+
+
 async def test_a_download_that_is_cut_short_fails_on_both_sides(node: Any) -> None:
     released = trio.Event()
 

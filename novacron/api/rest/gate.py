@@ -187,8 +187,7 @@ class Gate:
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
             why = ""
-            login_origin = self._sessions.origin(call.scope) if call.by_cookie else ""
-            if (stream or call.by_cookie) and (site := foreign_site(call.scope, login_origin)):
+            if (stream or call.by_cookie) and (site := self._foreign_site(call, bool(stream))):
                 # Browsers let any page open a WebSocket anywhere, with whatever they know of the user;
                 # and to SameSite, another port of this host is the same site.
                 why, remedy = f"a page of {site} asks for it", FOREIGN_SITE_REMEDY
@@ -284,6 +283,12 @@ class Gate:
             return self._security.join_tokens.authenticate(secret)
         except DeniedError as exc:
             raise UnauthenticatedError(exc.what, why=exc.why, remedy=exc.remedy) from exc
+
+    def _foreign_site(self, call: Call, is_stream: bool) -> str:
+        scope = call.scope
+        login_origin = self._sessions.origin(scope) if call.by_cookie else ""
+        is_download = is_stream and call.method == "GET" and not wants_websocket(scope["headers"])
+        return foreign_site(scope, login_origin, is_download=is_download)
 
     def _count(self, call: Call) -> None:
         """Take from the caller's bucket.
