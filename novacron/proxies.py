@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -58,10 +59,10 @@ class Proxy(Record):
 def parse(text: str, variable: str = "") -> Proxy:
     """The proxy ``[http://][USER:PASSWORD@]HOST[:PORT]``. Raises ProxyError."""
     try:
-        url = urls.parse(text)
-        if "@" in text and not url.userinfo:
-            # Otherwise the beginning of the password would be shown as the port.
+        if re.search("[/?#].*@", text.partition("://")[2] or text):
+            # Otherwise a part of the password would be shown as the host or the port.
             raise ValueError("its password needs %2F for /, %3F for ? and %23 for #")
+        url = urls.parse(text)
         url = url._replace(scheme=url.scheme or "http")
         if url.scheme not in _DEFAULT_PORTS:
             raise ValueError(f"{url.scheme} proxies are not supported")

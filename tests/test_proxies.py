@@ -105,7 +105,13 @@ def test_a_proxy_has_curls_defaults_and_shows_no_login() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["socks5://me:4711@a.test", "http://me:4711/x@a.test", "http://me:4711@a.test:x"]
+    "text",
+    [
+        "socks5://me:4711@a.test",
+        "http://me:4711/x@a.test",
+        "http://me:4711@a.test:x",
+        "me:x@4711/x@a.test",
+    ],
 )
 def test_an_invalid_proxy_is_named_by_its_variable_alone(text: str) -> None:
     with pytest.raises(proxies.ProxyError, match="in all_proxy") as raised:

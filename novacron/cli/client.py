@@ -346,6 +346,9 @@ def context_client(context: Context) -> NodeClient:
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
     client = NodeClient(join_address(url.host, port_of(url)), token, ca_file, tls=tls)
     client.prefix, client.proxy = url.path, context.proxy
+    if not (url.scheme or tls) and client.has_proxy():
+        # That is the proxy's loopback: the token would cross the network in the clear.
+        client.tls = True
     return client
 
 

@@ -186,6 +186,13 @@ class Endpoint:
             remedy=remedy,
         )
 
+    def has_proxy(self) -> bool:
+        """Whether a connection goes through a proxy, be that one's URL valid or not."""
+        try:
+            return bool(self.proxy and self._proxy())
+        except OSError:
+            return True
+
     def _proxy(self) -> Proxy | None:
         """Raises ProxyError."""
         from novacron import proxies

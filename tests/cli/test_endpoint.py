@@ -212,6 +212,18 @@ def test_the_proxy_of_the_environment_is_used_only_if_the_context_says_so(
         assert "no_proxy matches" in error_of(through).why
 
 
+def test_loopback_behind_a_proxy_has_tls_unless_the_address_says_otherwise(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert client("localhost", "proxy.test").tls
+    assert not client("http://localhost", "proxy.test").tls
+    assert not client("localhost", "env").tls
+    monkeypatch.setenv("http_proxy", "proxy.test")
+    assert client("localhost", "env").tls
+    monkeypatch.setenv("no_proxy", "localhost")
+    assert not client("localhost", "env").tls
+
+
 @pytest.mark.parametrize(
     ("status", "code"), [(407, "cli.proxy"), (403, "cli.proxy"), (503, "cli.unreachable")]
 )
