@@ -27,8 +27,7 @@ from novacron.lock import (
 HOLDER = """
 import sys
 from pathlib import Path
-from novacron.durable import DANGLING_LINK_REMEDY
-from novacron.lock import check_usable, DataDirectoryLock
+from novacron.lock import DataDirectoryLock
 from novacron.data_directory import DataDirectory
 held = DataDirectoryLock(DataDirectory(Path(sys.argv[1])), "first")
 print("held", flush=True)

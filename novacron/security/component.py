@@ -118,6 +118,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self._standing: dict[str, str] = {}
         """Warnings that end with their cause, by subject."""
         self._set_back_warning = ""
+        self._audit_warning = ""
         self._was_invalid = False
         self._upkeep_due = 0.0
         self._upkeep_wanted = trio.Event()
@@ -147,6 +148,7 @@ class Security(ObservableComponent, ReloadableComponent):
         made, warnings = await trio.to_thread.run_sync(self._open, node_id)
         self._warn(warnings)
         self._set_warning("set back", self._set_back_warning)
+        self._set_warning("audit", self._audit_warning)
         self._set_warning("expiry", self.certificates.expiry_warning)
         self._upkeep_due = trio.current_time() + UPKEEP_INTERVAL
         self._opened = True
@@ -225,8 +227,9 @@ class Security(ObservableComponent, ReloadableComponent):
             warnings.append(self._set_back_warning)
         made, more = self.tokens.open_blocking()
         warnings += more
-        warnings += self.audit.open_blocking()
-        return made, warnings
+        more = self.audit.open_blocking()
+        self._audit_warning = more[-1] if more and self.audit.failure else ""
+        return made, warnings + more
 
     async def _record_boot(self, made: bool, warnings: list[str]) -> None:
         boot_id = self._node.boot_id
@@ -319,7 +322,8 @@ class Security(ObservableComponent, ReloadableComponent):
             await self._settle()
         except Exception as exc:
             before, self._upkeep_failure = self._upkeep_failure, str(exc) or type(exc).__name__
-            if self._upkeep_failure != before:
+            # The refusal of a certificate for its dates names the time, so it differs each time.
+            if self._upkeep_failure != before and not (before and self._was_invalid):
                 _LOG.error(
                     "Cannot renew keys and certificates; it is tried again every minute.",
                     extra={"why": self._upkeep_failure},
@@ -440,6 +444,8 @@ class Security(ObservableComponent, ReloadableComponent):
         self._check_clock()
         if self.audit.failure:
             self._upkeep_wanted.set()
+        else:
+            self._set_warning("audit", "")
         if invalid := self._invalid_certificate():
             # Not unhealthy: that would have the node restarted, which renews nothing, and end the
             # sessions that still work.
@@ -487,7 +493,8 @@ class Security(ObservableComponent, ReloadableComponent):
                     "node",
                     details={"boot_id": self._node.boot_id},
                 )
-                self.clock.advance()
+                if not self._standing.get("step"):  # as in look_after
+                    self.clock.advance()
         except (AuditUnavailableError, StorageFailedError) as exc:
             _LOG.error("Cannot keep a record of this stop.", extra={"why": str(exc)})
         finally:

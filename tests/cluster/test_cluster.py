@@ -241,6 +241,19 @@ async def test_a_voter_whose_certificate_is_not_valid_yet_issues_another(
         assert third.trust.statistics()["renewal_attempts"] == 0
 
 
+@pytest.mark.slow
+async def test_the_finding_of_a_damaged_revocation_list_ends_when_a_peer_replaces_it(
+    tmp_path: Path,
+) -> None:
+    async with chain(tmp_path) as ((first, second, third), _):
+        second.security.certificates.revocations.path.write_text("damaged")
+        await until(lambda: second.trust._failure)
+        health = await second.trust.health_check(HealthDepth.SHALLOW)
+        assert health.state is HealthState.DEGRADED
+        await first.revoke(third)
+        await until(lambda: second.number == 1 and not second.trust._failure)
+
+
 async def test_a_renewal_that_nobody_grants_says_who_was_asked_and_is_no_alarm_at_first(
     tmp_path: Path,
 ) -> None:

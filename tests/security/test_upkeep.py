@@ -191,6 +191,49 @@ async def test_a_quiet_node_is_healthy_again_once_its_audit_log_can_be_written(
     assert verified(security.audit).ok
 
 
+async def test_the_warning_of_a_boot_without_an_audit_log_ends_with_its_cause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(AuditLog, "_recover", full)
+    async with running(tmp_path, audit_on_failure="continue") as (security, node):
+        assert await health(security) is HealthState.DEGRADED
+        assert "audit log" in node.said[0]
+        monkeypatch.undo()
+        with trio.fail_after(120):
+            while await health(security) is not HealthState.HEALTHY:
+                await trio.sleep(0.01)
+        assert node.said == []
+
+
+async def test_a_stop_after_a_clock_step_does_not_record_the_doubtful_time(
+    tmp_path: Path, wall: WallClock
+) -> None:
+    async with running(tmp_path) as (security, _):
+        wall.time += DAY
+        await health(security)
+    wall.time -= DAY
+    async with running(tmp_path) as (_, node):
+        assert node.said == []
+
+
+async def test_a_certificate_that_stays_invalid_is_logged_once(
+    tmp_path: Path, wall: WallClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse(*, force: bool = False) -> None:
+        raise ClockSetBackError("cannot use it", why=f"the clock says {wall.time}")
+
+    async with running(tmp_path) as (security, _):
+        security.certificates.examine = refuse
+        for _ in range(3):
+            wall.time -= DAY
+            assert await health(security) is HealthState.DEGRADED
+            await security.look_after()
+    assert len([one for one in caplog.records if one.levelno == logging.ERROR]) == 1
+
+
 async def test_a_clock_within_its_tolerance_is_nothing_to_talk_about(
     tmp_path: Path, wall: WallClock
 ) -> None:
