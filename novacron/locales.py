@@ -44,6 +44,20 @@ def set_up_output(encoding: str) -> None:
             stream.reconfigure(encoding=None if chosen else shown_in, errors=_ERRORS)
 
 
+def existing_path(path: str) -> str:
+    """*path* from a configuration file. Earlier releases spelled it in the locale's encoding: a file or
+    directory that exists only in that spelling is the one that is meant."""
+    if path.isascii() or os.path.lexists(path):
+        return path
+    import locale
+
+    try:
+        spelled = path.encode(locale.getencoding(), "surrogateescape")
+    except UnicodeError:
+        return path
+    return os.fsdecode(spelled) if os.path.lexists(spelled) else path
+
+
 def is_utf8(name: str) -> bool:
     """Whether *name* can stand in JSON for a node, or in a message between nodes."""
     return not any("\ud800" <= character <= "\udfff" for character in name)

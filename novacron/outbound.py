@@ -5,13 +5,14 @@ Everything here blocks: it runs in a command, or in a worker thread.
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import re
 import socket
 import ssl
 import time
 
-from novacron import urls
+from novacron import proxies, urls
 from novacron.proxies import Proxy, ProxyError
 
 NOT_YET_VALID, EXPIRED = 9, 10
@@ -134,6 +135,9 @@ def _dial_proxy(proxy: Proxy, timeout_seconds: float) -> socket.socket:
         tls = ssl.create_default_context() if proxy.url.scheme == "https" else None
         return _secured(_dial(host, proxy.port, timeout_seconds), host, tls)
     except (OSError, UnicodeError) as exc:
+        if proxy.url.scheme == "http" and not proxy.url.port:
+            with contextlib.suppress(OSError, UnicodeError):
+                return _dial(host, proxies.FALLBACK_PORT, timeout_seconds)
         raise ProxyError(
             f"{proxy} is unreachable: {reason(exc, host, timeout_seconds)}",
             "check the proxy's address, and that it runs",

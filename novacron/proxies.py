@@ -17,6 +17,8 @@ FROM_ENVIRONMENT = "env"
 """The proxy setting that leaves the choice to the variables."""
 
 _DEFAULT_PORTS = {"http": 1080, "https": 443}
+FALLBACK_PORT = 80
+"""Tried second for an ``http://`` proxy without a port: earlier releases took it for downloads."""
 _VARIABLES = {
     # Not HTTP_PROXY: under CGI, a request's Proxy header sets it.
     "http": ("http_proxy", "all_proxy", "ALL_PROXY"),
@@ -93,6 +95,24 @@ def select(
         return parse(setting)
     variable, value = _first_set(_VARIABLES[scheme], environ)
     return parse(value, variable) if variable else None
+
+
+def select_for_download(
+    scheme: str, host: str, port: int, environ: Mapping[str, str] = os.environ
+) -> Proxy | None:
+    """As :func:`select` by the variables, and with what earlier releases took beyond curl: ``HTTP_PROXY``,
+    ``HOST:PORT`` in ``no_proxy``, ``https://`` for a proxy that tunnels without TLS, and a SOCKS proxy in
+    ``all_proxy``, which is ignored."""
+    if _is_exempt(host, environ) or _is_exempt(join_address(host, port), environ):
+        return None
+    own = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY")
+    variable, value = _first_set(own + _VARIABLES[scheme], environ)
+    if not variable or (variable not in own and value.lower().startswith("socks")):
+        return None
+    proxy = parse(value, variable)
+    if scheme == proxy.url.scheme == "https":
+        return proxy._replace(url=proxy.url._replace(scheme="http"))
+    return proxy
 
 
 def unused_variable(scheme: str, host: str, environ: Mapping[str, str] = os.environ) -> str:

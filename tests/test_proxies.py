@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
-from novacron import proxies, urls
+from novacron import outbound, proxies, urls
 from tests.forward_proxy import ForwardProxy, forward_proxy
 
 Servers = dict[str, ForwardProxy]
@@ -88,6 +90,36 @@ def test_the_variables_rank_as_for_curl(
     servers: Servers, scheme: str, variables: dict[str, str], option: str, expected: str
 ) -> None:
     assert choices(servers, f"{scheme}://a.test/", variables, option) == {expected}
+
+
+@pytest.mark.parametrize(
+    ("scheme", "environ", "expected"),
+    [
+        ("http", {"HTTP_PROXY": "p:1", "all_proxy": "q:2"}, "http://p:1"),
+        ("http", {"HTTP_PROXY": "p:1", "http_proxy": "q:2"}, "http://q:2"),
+        ("http", {"http_proxy": "p:1", "no_proxy": "a.test:8080"}, None),
+        ("http", {"http_proxy": "p:1", "no_proxy": "a.test:8081"}, "http://p:1"),
+        ("https", {"https_proxy": "https://p:1"}, "http://p:1"),
+        ("http", {"http_proxy": "https://p:1"}, "https://p:1"),
+        ("https", {"all_proxy": "socks5://p:1"}, None),
+        ("https", {"ALL_PROXY": "p:1"}, "http://p:1"),
+    ],
+)
+def test_downloads_keep_the_settings_that_earlier_releases_took(scheme, environ, expected) -> None:
+    proxy = proxies.select_for_download(scheme, "a.test", 8080, environ)
+    assert (proxy and proxy.shown) == expected
+
+
+def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(
+    servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proxies, "FALLBACK_PORT", servers["A"].port)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        proxy = proxies.parse("127.0.0.1")._replace(port=closed.getsockname()[1])
+        connection, _, _ = outbound.connect_for("a.test", 80, "/", None, proxy, 60)
+    with closing(connection):
+        assert connection.sock.getpeername()[1] == servers["A"].port
 
 
 def test_ipv6_ranges_count_as_in_curls_manual() -> None:

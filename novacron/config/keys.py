@@ -16,7 +16,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from novacron import text
+from novacron import locales, text
 from novacron.config.provenance import Path
 from novacron.config.schema import Settings
 from novacron.record import Record
@@ -246,7 +246,7 @@ def _expanded(value: str, kind: str) -> str:
     scheme, path = ("", value) if kind == "path" else ("file:", value.removeprefix("file:"))
     if not value.startswith(scheme):
         return value
-    return scheme + os.path.expanduser(os.path.expandvars(path))
+    return scheme + locales.existing_path(os.path.expanduser(os.path.expandvars(path)))
 
 
 def from_text(value: str, shape: Shape) -> Any:

@@ -16,6 +16,7 @@ from novacron import locales
 from novacron.cli.dwcp.transfer_arguments import TransferArgumentError
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.parser import build_parser
+from novacron.config.loading import load
 from novacron.data_directory import DataDirectory
 from tests.api.dwcp_stand_in import transfer_view
 from tests.cli.conftest import Answers
@@ -43,6 +44,17 @@ def test_a_name_keeps_its_bytes_in_a_locale_that_is_not_utf8(
     [(_, request)] = rest.posted
     assert (request["paths"], request["path"]) == (["/ü€"], "ü")
     assert "/ü€: it changed".encode() in done.stderr
+
+
+def test_a_data_directory_that_was_made_in_latin_1_is_still_the_configured_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("locale.getencoding", lambda: "iso-8859-1")
+    file = tmp_path / "novacron.yaml"
+    file.write_text(f"system:\n  data_dir: {tmp_path}/ü\n")
+    assert load([file], environ={}).settings.system.data_dir == f"{tmp_path}/ü"
+    (tmp_path / LATIN_1).mkdir()
+    assert load([file], environ={}).settings.system.data_dir == f"{tmp_path}/{LATIN_1}"
 
 
 def test_a_path_that_is_not_utf8_reaches_the_node_as_a_copy(

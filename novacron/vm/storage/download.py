@@ -172,7 +172,7 @@ class _Transfer:
         self._here = here
         try:
             # Anew after each redirect, which may lead into or out of no_proxy.
-            self._proxy = proxies.select(proxies.FROM_ENVIRONMENT, here.scheme, here.host)
+            self._proxy = proxies.select_for_download(here.scheme, here.host, here.port)
             if self._proxy is not None:
                 # Only the proxy knows a name's address, but a literal one can be refused here.
                 with contextlib.suppress(ValueError):
