@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -19,7 +20,13 @@ from novacron.record import Record
 from novacron.unix_sockets import listener_pid
 from novacron.vm.devices import registry
 from novacron.vm.devices.device import LaunchContext
-from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
+from novacron.vm.errors import (
+    VmConflictError,
+    VmError,
+    VmNotFoundError,
+    VmUnavailableError,
+    VmUnresponsiveError,
+)
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.qemu import allowances, command_line, error_log, freeze, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
@@ -27,7 +34,7 @@ from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Installed, Qemu
-from novacron.vm.qemu.launcher import Launch, Launcher
+from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Vm
 from novacron.vm.storage.drivers import driver_for
@@ -165,7 +172,7 @@ class Hypervisor:
                 descriptor = await device.open_descriptor(self._bridges)
                 if descriptor is not None:
                     descriptors.append(descriptor)
-            child = await self._launcher.start(
+            child = await self._launch(
                 Launch(
                     id=machine.id,
                     argv=tuple(argv),
@@ -185,6 +192,36 @@ class Hypervisor:
             for descriptor in descriptors:
                 os.close(descriptor)
         return self._guest(machine, Process(child.id, child.pid, child.started))
+
+    async def _launch(self, launch: Launch) -> Child:
+        try:
+            return await self._launcher.start(launch)
+        except VmUnresponsiveError:
+            with contextlib.suppress(VmError):
+                await self._kill_stuck_launch(launch.id)
+            raise
+        except VmConflictError:
+            # Left by a start that was cancelled, or by an earlier run of the node.
+            if not await self._kill_stuck_launch(launch.id):
+                raise
+        return await self._launcher.start(launch)
+
+    async def _kill_stuck_launch(self, id: str) -> bool:
+        """Kill the process of VM *id* if it has not become QEMU yet; whether there was one.
+
+        The watchdog freezes it there when the lease ends during a start. Nothing renews the lease of a VM that
+        is not running, so the process would block every later start.
+        """
+        for child in await self._launcher.children():
+            if child.id == id and child.is_before_exec():
+                with contextlib.suppress(VmNotFoundError):
+                    await self._launcher.kill(id, signal.SIGKILL)
+                with trio.move_on_after(START_DEADLINE):
+                    # The launcher refuses the id until it has collected the process.
+                    while child in await self._launcher.children():  # noqa: ASYNC110
+                        await trio.sleep(0.01)
+                return True
+        return False
 
     async def _save_hardware(self, id: str, hardware: Hardware) -> None:
         """Store what QEMU has beside its sockets: the spec may be edited while it runs."""

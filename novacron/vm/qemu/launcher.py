@@ -93,6 +93,15 @@ class Child(Record):
     limited: bool
     """Whether the limits asked for hold."""
 
+    def is_before_exec(self) -> bool:
+        """Whether it is still a copy of the launcher, and not yet its program."""
+        try:
+            name = Path(f"/proc/{self.pid}/comm").read_bytes().strip()
+        except OSError:
+            return False
+        # The kernel keeps 15 bytes of a name.
+        return not self.ended and name == PROGRAM.name.encode()[:15]
+
 
 class Launcher:
     """Asks the launcher of this host, and starts one where none is run by a service manager."""

@@ -1,14 +1,18 @@
 """Machines outlive the node, are found again, and are held to what their operators want."""
 
+import contextlib
 import os
 import signal
 import socket
 
 import pytest
+import trio
 
 from novacron.database.host_records import Put
 from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, PublishedPort, RestartVm, StopVm
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.qemu.launcher import Launch
+from novacron.vm.qemu.processes import is_frozen
 from tests.orchestration.hosts import MIB, create, ended, failure, state, until
 
 
@@ -21,6 +25,27 @@ async def test_the_next_run_of_the_node_finds_a_machine_with_the_same_process(ho
         assert state(parts, "web")["pid"] == pid
         with pytest.raises(VmConflictError, match="is already running"):
             await parts.machines.start(OfVm(vm="web"), "test")
+
+
+async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(host):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False)
+        launcher = parts.hypervisor._launcher
+        launch = Launch(vm.id, ("/bin/sleep", "1000"), "/", bound=True, deadline=1.0)
+        with open(os.devnull, "wb") as output:
+            while True:
+                with trio.move_on_after(0.3), contextlib.suppress(VmConflictError):
+                    await launcher.start_with_output(launch, output.fileno())
+                children = [one for one in await launcher.children() if one.id == vm.id]
+                if any(is_frozen(one.pid) and one.is_before_exec() for one in children):
+                    break
+                # It was quicker than the watchdog.
+                with contextlib.suppress(VmNotFoundError):
+                    await launcher.kill(vm.id, signal.SIGKILL)
+        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        [child] = [one for one in await launcher.children() if one.id == vm.id]
+        assert child.pid == state(parts, "web")["pid"]
+        assert not await parts.hypervisor._kill_stuck_launch(vm.id)
 
 
 async def test_a_machine_without_its_sockets_is_not_taken_for_stopped(host):
