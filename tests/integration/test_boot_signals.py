@@ -15,6 +15,7 @@ import pytest
 
 from bench.rest_load import Client, admin_token
 from novacron.config.options import add_configuration_options, load_beside_node
+from tests.integration.commands import run_here
 from tests.integration.node_process import (
     ANY_HOST,
     DEADLINE,
@@ -91,6 +92,8 @@ def test_a_second_signal_forces_the_stop(data: Path) -> None:
     with NodeProcess(data) as node:
         address = node.wait_ready()["addresses"]["rest"]
         host, _, port = address.rpartition(":")
+        # Imports continue in a thread after READY, and a forced stop waits only a moment for threads.
+        assert run_here("vm", "list", "--data-dir", str(data)).status == 0
         # A request that never ends is what a stop waits for.
         with socket.create_connection((host, int(port)), DEADLINE) as client:
             client.sendall(b"POST /api/v1/tokens HTTP/1.1\r\nHost: n\r\nContent-Length: 9\r\n\r\n")
