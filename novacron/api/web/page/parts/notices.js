@@ -3,7 +3,7 @@
 import { get, isTemporary, path, post, sleep } from "./api.js";
 import { h, refresh, update } from "./dom.js";
 import { bytes, duration, rate } from "./format.js";
-import { action, badge, button, failure, note, row } from "./widgets.js";
+import { action, badge, button, failure, note, row, warning } from "./widgets.js";
 
 const SUCCESS_STAYS = 5000;
 const RETRY_MS = 2000;
@@ -12,7 +12,7 @@ const MAX_RETRIES = 300;
 export const isActive = (task) => task.state === "waiting" || task.state === "running";
 export const cancel = (task) => attempt(() => post(path`/tasks/${task.id}/cancel`));
 
-/** Opens a notice, and returns the function that fills it. Failures stay until they are closed. */
+/** Opens a notice, and returns the function that fills it. Failures and warnings stay until they are closed. */
 export function notice(title) {
   const element = h("div", { class: "card" });
   const close = () => element.remove();
@@ -20,7 +20,7 @@ export function notice(title) {
   return (state, ...content) => {
     const closer = button("×", close, { class: "plain", "aria-label": "Close" });
     update(element, [row(h("strong", {}, title), badge(state), closer), content]);
-    if (state === "done" || state === "cancelled") setTimeout(close, SUCCESS_STAYS);
+    if ((state === "done" || state === "cancelled") && !element.querySelector(".banner")) setTimeout(close, SUCCESS_STAYS);
   };
 }
 
@@ -28,6 +28,7 @@ export function notice(title) {
 export function progress(task) {
   if (task.error) return failure(task.error);
   if (!isActive(task)) {
+    if (task.result.warning) return warning(task.result.warning);
     const still = task.result.downtime_seconds;
     return still ? `It stood still for ${duration(still)}` : "";
   }

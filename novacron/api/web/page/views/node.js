@@ -3,7 +3,7 @@
 import { call, get, getOptional, on, path, post } from "../parts/api.js";
 import { memoryShare, poolShare, stateOf, vcpuShare } from "../parts/capacity.js";
 import { h } from "../parts/dom.js";
-import { ask, confirm, field } from "../parts/forms.js";
+import { ask, confirm, field, inform } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { attempt } from "../parts/notices.js";
 import { action, card, facts, grid, heading, warning } from "../parts/widgets.js";
@@ -19,11 +19,18 @@ function actions(node) {
   ];
 }
 
+const FATES = { restarts: "fails over", recoverable: "can be recovered under Quorum", lost: "is lost with the node" };
+const fate = (vm) => h("li", {}, `${vm.name} ${FATES[vm.fate]}`, vm.why && `: ${vm.why}`);
+
 function removal(node) {
-  const meaning = "Only for a host that is gone for good. Its VMs with fail-over restart on other nodes, and it loses its vote.";
+  const meaning =
+    "Only for a host that is gone for good. Its VMs with fail-over restart on other nodes, and it loses its vote. " +
+    "VMs whose disks are only on that host are lost.";
   async function remove() {
-    await call("DELETE", path`/cluster/nodes/${node.node_id}`);
+    const { fates } = await call("DELETE", path`/cluster/nodes/${node.node_id}`);
     location.hash = "/quorum";
+    // Lost VMs leave every list, so only this answer names them.
+    if (fates.length) inform(`${node.name} is removed`, h("ul", {}, fates.map(fate)));
   }
   return action("Remove", () => confirm(`Remove ${node.name}`, "Remove", meaning, remove));
 }

@@ -26,7 +26,8 @@ function tiles(nodes) {
   const sum = (figure, of = up) => of.reduce((total, node) => total + (figure(node) ?? 0), 0);
   const total = (name) => sum((node) => node[name]);
   const tile = (title, part, whole, more) => card(title, h("strong", {}, part), ` of ${whole}`, note(more));
-  const hosts = (name, text) => total(name) > 0 && `Hosts that are up have ${text(total(name))}`;
+  // An older release does not report the size of its host.
+  const hosts = (name, text) => up.every((node) => node[name] > 0) && `Hosts that are up have ${text(total(name))}`;
   return h(
     "div",
     { class: "tiles", key: "tiles" },

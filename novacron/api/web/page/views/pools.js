@@ -33,14 +33,15 @@ const accept = (node, pool) =>
 
 const poolColumns = (node) => [
   { title: "Pool", cell: (pool) => [pool.name, note(pool.shared ? "Shared" : "Not shared")] },
-  { title: "State", cell: (pool) => badge(pool.state) },
+  // An older release reports no state, and cannot accept a pool.
+  { title: "State", cell: (pool) => badge(pool.state ?? (pool.why ? "absent" : "available")) },
   { title: "Space of its file system", cell: poolShare },
   { title: "Path", long: true, cell: (pool) => [pool.path, note(pool.why)] },
   listColumn("Nodes", (pool) => (pool.nodes ?? []).toSorted(ORDER.compare)),
   {
     end: true,
     cell: (pool) => [
-      pool.state !== "available" && action("Accept", () => accept(node, pool)),
+      pool.state && pool.state !== "available" && action("Accept", () => accept(node, pool)),
       action("Check", () => checkPool(node, pool)),
     ],
   },

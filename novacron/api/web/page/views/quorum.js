@@ -71,9 +71,11 @@ function quorum(state) {
   ];
 }
 
-function verdict({ error, voters, leader }) {
+function verdict({ error, voters }) {
   if (error) return badge("unknown");
-  return voters.length > 0 && badge(leader ? "has quorum" : "no quorum");
+  // The only voter of an embedded state counts as its leader even while it is down.
+  const led = voters.some((one) => one.leads && !["down", "does not answer"].includes(one.state));
+  return voters.length > 0 && badge(led ? "has quorum" : "no quorum");
 }
 
 const section = (title, content) => h("section", { class: "view", key: title }, h("h2", {}, title), content);
