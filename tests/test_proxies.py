@@ -111,15 +111,16 @@ def test_downloads_keep_the_settings_that_earlier_releases_took(scheme, environ,
 
 
 def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(proxies, "FALLBACK_PORT", servers["A"].port)
-    with socket.socket() as closed:
+    # Not a shared one: nothing waits for it to note this connection, which a later test would count.
+    with forward_proxy() as earlier, socket.socket() as closed:
+        monkeypatch.setattr(proxies, "FALLBACK_PORT", earlier.port)
         closed.bind(("127.0.0.1", 0))
         proxy = proxies.parse("127.0.0.1")._replace(port=closed.getsockname()[1])
         connection, _, _ = outbound.connect_for("a.test", 80, "/", None, proxy, 60)
-    with closing(connection):
-        assert connection.sock.getpeername()[1] == servers["A"].port
+        with closing(connection):
+            assert connection.sock.getpeername()[1] == earlier.port
 
 
 def test_ipv6_ranges_count_as_in_curls_manual() -> None:

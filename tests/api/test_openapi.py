@@ -186,7 +186,9 @@ async def test_calls_are_answered_as_the_served_document_says(node: Node) -> Non
     headers = {"authorization": f"Bearer {await node.token(Role.ADMIN)}"}
     async with (
         serving(node.api(rate_limit=1e6, rate_burst=10**6)),
-        httpx.AsyncClient(base_url=base_url(node), headers=headers, timeout=60) as client,
+        httpx.AsyncClient(
+            base_url=base_url(node), headers=headers, timeout=60, trust_env=False
+        ) as client,
     ):
         document = (await client.get(f"{PREFIX}/openapi.json")).json()
         for path, calls in document["paths"].items():

@@ -132,7 +132,10 @@ async def test_a_join_needs_tls_on_both_sides_of_the_proxy(
 async def test_the_prefix_may_be_stripped_or_not_and_a_reload_changes_it(node: Node) -> None:
     api = node.api()
     token = bearer(await node.token(Role.VIEWER))
-    async with serving(api), httpx.AsyncClient(base_url=base_url(node), timeout=60) as client:
+    async with (
+        serving(api),
+        httpx.AsyncClient(base_url=base_url(node), timeout=60, trust_env=False) as client,
+    ):
         await api.reload(ApiSettings(port=0, path_prefix="/lab/vms/"))
         for prefix in ("/lab/vms", ""):
             for path in ("/", "/web/main.js", "/readyz", WHOAMI):
