@@ -1,4 +1,7 @@
-"""Cluster tokens without PostgreSQL, on two nodes with a real shared state."""
+"""Cluster tokens without PostgreSQL, on two nodes with a real shared state.
+
+With ``voters=1``: otherwise the state would move into etcd in the middle of some call.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,10 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wanted = {"name": "ci", "role": "operator", "scope": "cluster"}
-    async with state_nodes(tmp_path, 2) as (first, second), trio.open_nursery() as nursery:
+    async with (
+        state_nodes(tmp_path, 2, voters=1) as (first, second),
+        trio.open_nursery() as nursery,
+    ):
         await second.service.collections.synchronized.wait()
         node.state = StateOf(first)
         async with calling(node, Role.ADMIN) as voter:
@@ -103,7 +109,7 @@ async def test_a_revocation_ends_a_grpc_stream_on_another_node(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "RECHECK", 0.05)
-    async with state_nodes(tmp_path, 2) as (first, second):
+    async with state_nodes(tmp_path, 2, voters=1) as (first, second):
         tokens, node.state = StateTokens(StateOf(first)), StateOf(second)
         made = await tokens.create("watcher", "viewer", created_by="test")
         await second.service.collections.synchronized.wait()

@@ -106,16 +106,23 @@ async def test_the_authority_outlives_the_first_node(
             await nursery.start(node.run, first)
         await eventually(lambda: second.admits and third.admits)
         assert not second.security.certificates.holds_authority
-        await spare.join(second)
+        # This join bypasses the API, and fails if the token is published before it is used.
+        async with second.trust._records._merging:
+            await spare.join(second)
         await nursery.start(spare.run, second)
 
         await keeps_the_key_from_a_non_voter(second, spare)
         await accepts_a_token_once(early, first, second, third)
         await replaces_a_reinstalled_host(second, third)
         await rotates(second, third, first, spare)
-        await revokes_the_first_node(first, second, third, spare)
-        monkeypatch.setattr(authority_keys, "UNREACHABLE_GRACE_SECONDS", 0.0)
-        await reports_the_loss_of_all_holders(spare, second, third)
+        # Or the spare node would take the revoked one's vote, and get the key.
+        async with (
+            (await second.state.service()).growth_paused(),
+            (await third.state.service()).growth_paused(),
+        ):
+            await revokes_the_first_node(first, second, third, spare)
+            monkeypatch.setattr(authority_keys, "UNREACHABLE_GRACE_SECONDS", 0.0)
+            await reports_the_loss_of_all_holders(spare, second, third)
         nursery.cancel_scope.cancel()
 
 
@@ -155,6 +162,9 @@ async def accepts_a_token_once(early: str, first: Node, second: Node, third: Nod
     assert token.split("_", 2)[2][:43] not in json.dumps(
         [record.model_dump() for record in collections.view(JOIN_TOKENS).values()]
     )
+    # Another voter may have issued it.
+    certificates = collections.view(CERTIFICATES)
+    await eventually(lambda: any(one.node_id == outcomes[0] for one in certificates.values()))
     await second.trust.revoke(outcomes[0])
     await third.trust.revoke(node_id(10))
 

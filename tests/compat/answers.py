@@ -29,7 +29,9 @@ class Talk:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.answers: dict[str, list[Any]] = {}
-        self.one, self.two = Machine(root, "one"), Machine(root, "two")
+        # No etcd: while another test has its port, the first node would be degraded.
+        one_voter = {"dwcp.ass.voters": "1"}
+        self.one, self.two = Machine(root, "one", **one_voter), Machine(root, "two", **one_voter)
 
     def note(self, name: str, answer: Any) -> Any:
         self.answers.setdefault(name, []).append(answer)

@@ -37,6 +37,8 @@ def machines(tmp_path: Path, database: Cluster) -> Iterator[list[Machine]]:
         "database.postgresql.password": f"file:{database.password}",
         "database.postgresql.ca_certificate": str(server.ca),
         "database.postgresql.name": database.new_database(),
+        # Once the state is in etcd, the first node enters its own ledger, and is behind for a moment.
+        "dwcp.ass.voters": "1",
     }
     made = [Machine(tmp_path, name, **settings) for name in ("one", "two", "three", "four")]
     made[0].run("pki", "init", "--name", "a test")

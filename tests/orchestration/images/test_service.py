@@ -32,6 +32,12 @@ def states(parts):
     return [file.state for content in contents for file in content.files.values()]
 
 
+def holders(parts):
+    """A node publishes an image only after it has adopted it."""
+    contents = parts.image_catalog.view(IMAGES).values()
+    return {node for content in contents for file in content.files.values() for node in file.nodes}
+
+
 async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_site):
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
@@ -84,7 +90,7 @@ async def test_a_vm_created_without_a_quorum_cancels_the_deletion_of_its_image(o
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
         await imported(a, "setup", kind="iso", pool="team")
-        await until(lambda: b.inventory.images)
+        await until(lambda: b.inventory.images and "b" in holders(a))
         await site.stop("b")
         await deleted(a, "setup")
         assert (await listed(a), len(files(a, "team"))) == ({}, 1)
@@ -263,7 +269,7 @@ async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(ope
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
         await imported(a, "setup", kind="iso", pool="team")
-        await until(lambda: b.inventory.images)
+        await until(lambda: b.inventory.images and "b" in holders(a))
         await site.stop("b")
         await deleted(a, "setup")
         b = await site.start("b", quorum=False)
