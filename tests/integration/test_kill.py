@@ -66,11 +66,11 @@ def schema(data: DataDirectory) -> list[tuple[Any, ...]]:
 
 def files(data: Path) -> set[str]:
     """Which files a stopped node left. Reports aside: each boot leaves one of its own. And the records
-    of machines: they are made once a node is ready, which not every boot here waits for."""
+    and pool of VMs: they are made once a node is ready, which not every boot here waits for."""
     return {
         str(path.relative_to(data))
         for path in data.rglob("*")
-        if path.is_file() and path.parent.name not in ("reports", "vm")
+        if path.is_file() and path.parent.name != "reports" and data / "vm" not in path.parents
     }
 
 
