@@ -104,7 +104,6 @@ def test_a_cancelled_transfer_leaves_nothing_at_either_end(patient: Pair, image:
     two.run("transfers", "cancel", id)
     for node in patient:
         node.wait_transfer(lambda view: view["state"] == "cancelled")
-    # The sender says so when that is on record.
     assert one.process is not None
     one.process.wait_log("a transfer was cancelled")
     assert list(two.transfers.iterdir()) == []

@@ -71,6 +71,8 @@ class Outgoing(Transfer):
             )
         state = "cancelled" if self._running.cancel_called else "failed" if error else "done"
         self.ending = True
+        if state == "cancelled":
+            await self.save_cancellation()
         if state != "done":
             await self._notify_peer(End(self.id, state, Trouble.of(error) if error else None))
         self.end(state, error)

@@ -65,6 +65,7 @@ class Transfer(ABC):
         self._last_link = {"mover": "", "protocol": 0, "encrypted": False}
         self._changes = trio.lowlevel.ParkingLot()
         self._saving = trio.Lock()
+        self._cancelled_at: float | None = None
         if record.finished_at is not None:
             self.state, self.why, self.remedy = record.state, record.why, record.remedy
             if record.state != "done":
@@ -184,6 +185,11 @@ class Transfer(ABC):
         """Store the progress of a running transfer, in case the node is killed."""
         await self.save()
 
+    async def save_cancellation(self) -> None:
+        """Before anyone learns of it: a transfer that was reported as cancelled must not resume after a crash."""
+        self._cancelled_at = time.time()
+        await self.save()
+
     async def save(self) -> None:
         with trio.CancelScope(shield=True):
             async with self._saving:  # the newest state must be written last
@@ -195,8 +201,16 @@ class Transfer(ABC):
                     why=self.why,
                     remedy=self.remedy,
                 )
+                record = self.record
+                if self._cancelled_at is not None and not self.ended:
+                    record = record._replace(
+                        state="cancelled",
+                        why="the transfer was cancelled",
+                        remedy="",
+                        finished_at=self._cancelled_at,
+                    )
                 try:
-                    await trio.to_thread.run_sync(self.store.save, self.record)
+                    await trio.to_thread.run_sync(self.store.save, record)
                 except OSError as exc:
                     # The transfer goes on; only a restart of the node would miss its progress.
                     self.log.warning("cannot save the state of a transfer: %s", exc.strerror)

@@ -81,9 +81,17 @@ async def test_a_cancelled_transfer_leaves_nothing_behind(
         await nodes.wait_moved(transfer, 20 * CHUNK)
         received = nodes.received()
         assert nodes.b.parts()
+        stored_when_reported, end = [], transfer.end
+
+        def recording_end(*outcome):
+            stored_when_reported.extend(record.state for record in transfer.store.load())
+            end(*outcome)
+
+        transfer.end = recording_end
         await steered(nodes, transfer, by).control("cancel")
         with pytest.raises(TransferCancelledError):
             await transfer.wait()
+        assert stored_when_reported == ["cancelled"]
         with pytest.raises(TransferCancelledError):
             await received.wait()
         assert view_of(transfer).state == view_of(received).state == "cancelled"
