@@ -122,9 +122,12 @@ def unused_variable(scheme: str, host: str, environ: Mapping[str, str] = os.envi
     return _first_set(_VARIABLES[scheme], environ)[0]
 
 
-def bypass_note(scheme: str, host: str, environ: Mapping[str, str] = os.environ) -> str:
-    """For a failed connection that was to take a proxy and took none: why, if a variable says so."""
-    if _is_exempt(host, environ):
+def bypass_note(
+    scheme: str, host: str, environ: Mapping[str, str] = os.environ, *, port: int | None = None
+) -> str:
+    """For a failed connection that was to take a proxy and took none: why, if a variable says so.
+    *port*: that of a download, which ``no_proxy`` may name."""
+    if _is_exempt(host, environ) or (port and _is_exempt(join_address(host, port), environ)):
         return f"no proxy was used, because no_proxy matches {host}"
     if scheme == "http" and environ.get("HTTP_PROXY"):
         return "HTTP_PROXY was not used: as for curl, only http_proxy in lower case counts"

@@ -123,6 +123,11 @@ def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(
             assert connection.sock.getpeername()[1] == earlier.port
 
 
+def test_a_download_that_no_proxy_names_with_its_port_does_not_blame_another_variable() -> None:
+    environ = {"HTTP_PROXY": "p:1", "no_proxy": "a.test:8080"}
+    assert "no_proxy matches" in proxies.bypass_note("http", "a.test", environ, port=8080)
+
+
 def test_ipv6_ranges_count_as_in_curls_manual() -> None:
     """curl 7.88 itself compares IPv6 addresses as text."""
     assert proxies.matches_no_proxy("fd00::1%eth0", "10.0.0.0/8,FC00::/7")

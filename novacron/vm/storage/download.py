@@ -201,7 +201,8 @@ class _Transfer:
             ) from exc
         except (OSError, http.client.HTTPException) as exc:
             why = self._reason(exc)
-            if self._proxy is None and (note := proxies.bypass_note(here.scheme, here.host)):
+            note = proxies.bypass_note(here.scheme, here.host, port=here.port)
+            if self._proxy is None and note:
                 why += f"; {note}"
             raise _Broken(why) from exc
 
