@@ -67,7 +67,7 @@ ABOUT = {
     " `next` as `after`.",
     "TaskWatch": "A task as it is now and after each change, until it has ended.",
     "ImageUpload": "An image of the client's.",
-    "VmExport": "A machine as an archive, to keep or to import elsewhere.",
+    "VmExport": "A VM as an archive, to keep or to import elsewhere.",
 }
 """Where what the handler says of itself is not true of the method."""
 OPENING = " The first message has the parameters, the others `data`."

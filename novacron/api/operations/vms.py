@@ -106,7 +106,7 @@ class Vms(Group):
         dry_run="always",
     )
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
-        """Whether a machine could move to another node, how much would be sent, and how long that would
+        """Whether a VM could migrate to another node, how much would be sent, and how long that would
         take. Moves nothing."""
         return await self._orchestration.migration.dry_run(request)
 

@@ -174,7 +174,7 @@ class Streams(Group):
         await stream.tell(self._started(task))
 
     async def export_vm(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
-        """A machine as an archive, to keep or to import elsewhere; then `{"end": true, "sha256": …}`. A plain GET has the archive as its body."""
+        """A VM as an archive, to keep or to import elsewhere; then `{"end": true, "sha256": …}`. A plain GET has the archive as its body."""
         import hashlib
 
         machines: Any = self._orchestration.machines
@@ -376,7 +376,7 @@ def _is_end(message: str) -> bool:
 
 async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
     """Bytes both ways, until the guest has ended its side or the client has closed. False where the
-    guest broke off, so that bytes may be lost."""
+    guest's connection was interrupted, so that bytes may be lost."""
     undelivered = reset = False
 
     async def up() -> None:
