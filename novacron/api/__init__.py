@@ -1,6 +1,6 @@
 """The interfaces of a node: REST, gRPC, WebSocket and the web page.
 
-``operations`` has everything that can be asked of a node, and says how to add to it. Every call passes
+``operations`` defines every API operation and explains how to add one. Every call passes through
 ``rest.gate``, which authenticates the caller, checks the role and writes the audit log.
 """
 

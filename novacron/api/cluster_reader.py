@@ -1,4 +1,4 @@
-"""Reads the events, alerts and audit records of all nodes. Each node keeps its own; they are merged here."""
+"""Reads and merges the events, alerts and audit records that each node stores locally."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 TIMEOUT_SECONDS: Final = 3.0
 AUDIT_TIMEOUT_SECONDS: Final = 6.0
-"""Longer, because a search reads files."""
+"""Longer, because an audit search reads files."""
 POLL_INTERVAL_SECONDS: Final = 0.5
-"""While a caller waits for events. Held calls would use up the requests that a session allows at once, which
+"""Events are polled: long-polling peers would use up the concurrent requests of a session, which
 migrations need too."""
 _EXHAUSTED: Final = 0
 """The position in an audit log that has no older records."""
@@ -51,7 +51,7 @@ class _Gathered(Generic[_Part]):
 
 
 class ClusterReader:
-    """Serves one call. Each other node checks the caller's role and restrictions again."""
+    """Queries the nodes for one API call. Each peer checks the caller's permissions again."""
 
     def __init__(
         self, caller: Caller, own: Node, nodes: list[Node], forwarder: Forwarder | None
@@ -63,9 +63,9 @@ class ClusterReader:
 
     @classmethod
     async def open(cls, services: Services, caller: Caller, only: str | None) -> ClusterReader:
-        """A reader of all nodes, or *only* of the one with this name or id.
+        """Return a reader of all nodes, or of the one whose name or id is *only*.
 
-        Raises VmError: there is no such node.
+        Raises VmError if the node is not found.
         """
         own = Node(services.identity.node_id, services.identity.node_name)
         known = services.network.nodes()[1:] if services.network is not None else []
@@ -151,7 +151,7 @@ class ClusterReader:
         read: Callable[[Node, JsonObject], _Part],
         timeout_seconds: float,
     ) -> _Gathered[_Part]:
-        """Ask all nodes at once: this one through *local*, the others for *operation*."""
+        """Query all nodes concurrently: this node through *local*, peers through *operation*."""
         found: _Gathered[_Part] = _Gathered()
 
         async def ask(node: Node) -> None:
@@ -162,7 +162,7 @@ class ClusterReader:
             try:
                 found.parts[node] = read(node, answer)
             except (KeyError, TypeError, ValueError) as exc:
-                found.missing.append(MissingNode(node, "failed", f"invalid answer: {exc!r}"))
+                found.missing.append(MissingNode(node, "failed", f"invalid response: {exc!r}"))
 
         async with trio.open_nursery() as nursery:
             for node in requests:
@@ -180,7 +180,7 @@ class ClusterReader:
                     return missing_after(node, exc)
             return timed_out(node, timeout_seconds)
         if self._forwarder is None:
-            why = f"{self._own.name} cannot ask other nodes while its orchestration is unavailable"
+            why = f"{self._own.name} cannot query other nodes while its orchestration component is unavailable"
             return MissingNode(node, "unreachable", why)
         return await self._forwarder.try_ask(
             node, operation, request, self._caller.principal, timeout_seconds
@@ -192,7 +192,7 @@ def _on(node: Node, row: JsonObject) -> JsonObject:
 
 
 def _events_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
-    """The events, and whether some before them are lost."""
+    """Return a node's page of events, and whether earlier events were lost."""
     rows = [
         Row(float(event["time"]), int(event["number"]) - 1, _on(node, event))
         for event in answer["events"]
@@ -201,7 +201,7 @@ def _events_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
 
 
 def _audit_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
-    """The records, and whether damaged ones are left out."""
+    """Return a node's page of audit records, and whether corrupt records were skipped."""
     rows = [
         Row(documents.from_text(record["time"]), int(record["seq"]) + 1, _on(node, record))
         for record in answer["records"]

@@ -1,7 +1,4 @@
-"""The component that serves the REST interface.
-
-Ready means that the interface answers, not that it will.
-"""
+"""The component that serves the REST API. It reports ready only once it is listening."""
 
 from __future__ import annotations
 
@@ -50,17 +47,16 @@ if TYPE_CHECKING:
     from novacron.http.reverse_proxy import ReverseProxy
 
 LOOK_AGAIN = 1.0
-"""Seconds between two looks at whether there are records of machines."""
 
 STREAMS = 100
-"""Calls at once on one connection of HTTP/2."""
+"""Per connection."""
 
 PROBE_TIMEOUT = 0.5
-"""Seconds for the deep check's connection to ourselves; half of what the check may take."""
+"""For the deep health check's connection to this node; half of the check's time limit."""
 
 
 class Services(Record):
-    """The parts of the node that the handlers work with."""
+    """The node's components, as used by the operation handlers."""
 
     node: NodeView
     identity: Identity
@@ -75,14 +71,14 @@ class Services(Record):
     directory: DataDirectory
     api: Component
     cluster_tokens: ClusterTokens | None = None
-    """None: the nodes share no database."""
+    """None if the nodes share no database."""
     orchestration: Orchestration | None = None
     state: State | None = None
     monitoring: Monitoring | None = None
 
 
 class Api(ReloadableComponent, ObservableComponent):
-    """REST under ``/api/v1``, and ``/livez``, ``/readyz``, ``/startupz``."""
+    """Serves REST under ``/api/v1``, and the probes ``/livez``, ``/readyz`` and ``/startupz``."""
 
     name: ClassVar[str] = "api"
     phase: ClassVar[Phase] = Phase.SERVICES
@@ -143,7 +139,7 @@ class Api(ReloadableComponent, ObservableComponent):
         self._port = 0
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Bind and serve.
+        """Bind the API listener and start serving.
 
         Raises:
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: see
@@ -174,7 +170,7 @@ class Api(ReloadableComponent, ObservableComponent):
         self._node.publish_address("rest", self._address)
 
     async def _answer_others(self, gate: Gate) -> None:
-        """Let other nodes pass calls on, once there are machines that they can be about."""
+        """Accept calls forwarded by peers, once the orchestration database is open."""
         orchestration = self._services.orchestration
         assert orchestration is not None
         while True:
@@ -182,7 +178,7 @@ class Api(ReloadableComponent, ObservableComponent):
                 await orchestration.opened()
                 break
             except DatabaseError:
-                # Waits for space on the disk, and says so itself.
+                # Orchestration is waiting for disk space and reports that itself.
                 await trio.sleep(LOOK_AGAIN)
         from novacron.api.forwarded import ForwardedCalls
 
@@ -198,7 +194,7 @@ class Api(ReloadableComponent, ObservableComponent):
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._front is None:
-            return Health(HealthState.UNHEALTHY, "the listener is not up")
+            return Health(HealthState.UNHEALTHY, "the API listener is not running")
         return Health(HealthState.HEALTHY) if depth is HealthDepth.SHALLOW else await self._probe()
 
     def statistics(self) -> Mapping[str, Any]:
@@ -230,7 +226,7 @@ class Api(ReloadableComponent, ObservableComponent):
     def _tls(self) -> ssl.SSLContext | None:
         if not self._encrypted:
             return None
-        # The certificates' own context: a renewed certificate is in it without a restart.
+        # Use the certificates' own context, so that a renewal takes effect without a restart.
         context = self._security.certificates.api_context()
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return context
@@ -240,10 +236,10 @@ class Api(ReloadableComponent, ObservableComponent):
             try:
                 stream = await trio.open_tcp_stream(*split_address(self._address))
             except OSError:
-                return Health(HealthState.UNHEALTHY, f"nothing accepts on {self._address}")
+                return Health(HealthState.UNHEALTHY, f"cannot connect to {self._address}")
             await stream.aclose()
             return Health(HealthState.HEALTHY)
-        # The kernel refuses at once where nothing listens, so this is a full backlog or a starved node.
+        # A closed port refuses immediately, so this is a full backlog or a starved node.
         return Health(HealthState.DEGRADED, f"connections to {self._address} are slow")
 
 

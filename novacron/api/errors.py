@@ -17,37 +17,37 @@ from novacron.errors import (
 
 
 class NotHereError(ApiError, UnavailableError):
-    """This node has no such component."""
+    """The required component is not available on this node."""
 
     code = "api.not_here"
 
 
 class NotSharedError(ApiError, ConflictError):
-    """It takes the shared state or a shared database, and this node has neither."""
+    """The operation requires the cluster state or a shared database, and this node has neither."""
 
     code = "api.not_shared"
 
 
 class PolicyError(ApiError, LocalProtocolError):
-    """The table of operations and that of roles disagree; the API is not built."""
+    """The operation table and the access policy are inconsistent, so the API cannot start."""
 
     code = "api.policy"
 
 
 class UnauthenticatedError(ApiError, DeniedError):
-    """The call says not, or not truly, who makes it."""
+    """The request has missing or invalid credentials."""
 
     code = "api.unauthenticated"
 
 
 class ForbiddenError(ApiError, DeniedError):
-    """The caller's role is not enough."""
+    """The caller's role does not permit the operation."""
 
     code = "api.forbidden"
 
 
 class BodyTooLargeError(ApiError, LimitError):
-    """The request's body is above ``api.max_request_bytes``."""
+    """The request body exceeds ``api.max_request_bytes``."""
 
     code = "api.body_too_large"
 
@@ -65,32 +65,32 @@ class SlowBodyError(ApiError, TransientError):
 
 
 class InvalidRequestError(ApiError, InvalidError):
-    """Parameters or a body that the operation does not take."""
+    """The request has invalid parameters or an invalid body."""
 
     code = "api.invalid"
 
     def __init__(self, errors: list[tuple[str, str]]) -> None:
-        """*errors*: where, and what is wrong there; never the value, which may be a secret."""
+        """Take (location, message) pairs. Never include the value, which may be a secret."""
         super().__init__(
-            "the request is not valid",
+            "invalid request",
             why="; ".join(f"{where}: {message}" for where, message in errors[:LISTED]),
-            remedy="see /api/v1/openapi.json for what is accepted",
+            remedy="see /api/v1/openapi.json for the request schema",
         )
         self.errors = errors[:LISTED]
 
 
 LISTED = 20
-"""Faults of one body that are listed: more are noise, and a body can hold thousands."""
+"""One body can contain thousands of validation errors."""
 
 
 class RouteNotFoundError(ApiError, NotFoundError):
-    """Nothing is served at the path."""
+    """No route matches the request path."""
 
     code = "api.no_route"
 
 
 class MethodError(ApiError, InvalidError):
-    """The path is served, but not with this method."""
+    """The HTTP method is not allowed for the path."""
 
     code = "api.method"
 
@@ -100,36 +100,36 @@ class MethodError(ApiError, InvalidError):
 
 
 class ClearTextError(ApiError, InvalidError):
-    """A join token came over a connection that anybody can read."""
+    """A join token was sent over an unencrypted connection."""
 
     code = "api.clear_text"
 
 
 class UnsupportedEncodingError(ApiError, InvalidError):
-    """A gRPC message is compressed by neither gzip nor deflate."""
+    """A gRPC message uses a compression other than gzip or deflate."""
 
     code = "api.encoding"
 
 
 class StreamInvalidError(ApiError, InvalidError):
-    """A stream that is not opened, or not used, as it is meant."""
+    """A stream was opened or used incorrectly."""
 
     code = "api.stream"
 
 
 class UpgradeRequiredError(ApiError, InvalidError):
-    """There is a stream at the path, and the call does not open one."""
+    """The path requires a WebSocket upgrade."""
 
     code = "api.upgrade"
 
 
 class FeedFullError(ApiError, TransientError):
-    """As many clients follow the events as may."""
+    """The maximum number of event stream clients is reached."""
 
     code = "api.feed_full"
 
 
 class GuestAwayError(ApiError, TransientError):
-    """A machine's console, screen or port does not answer."""
+    """A VM's serial console, display or port is unreachable."""
 
     code = "api.guest_away"

@@ -1,4 +1,4 @@
-"""Calls that other nodes forward: each is authorised, run and audited as if its caller had come here."""
+"""Serves calls forwarded by peers. Each is authorised and audited like a direct call."""
 
 from __future__ import annotations
 
@@ -34,20 +34,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.api")
 
 HIGHEST: Final = Role.OPERATOR
-"""The most that another node's word makes of a caller. All that is passed on takes no more, and a node
-with a stolen certificate makes nobody an administrator. The one exception is reading what is ``gathered``, such as the audit log."""
+"""No forwarded operation needs a higher role, and the cap keeps a stolen node certificate from
+granting admin rights. The one exception is ``gathered`` reads, such as the audit log."""
 OUTCOME_TIMEOUT: Final = 2.0
-"""Seconds to record how a change ended."""
+"""For recording the outcome of a change."""
 UNOPENED: Final = 64
-"""Streams that were asked for and not opened yet; past it the oldest is forgotten."""
+"""Streams requested but not yet opened; beyond this the oldest is dropped."""
 _LONGEST: Final = 200
-"""Characters of what a node says of a caller."""
 
 
 class ForwardedCalls:
-    """Args:
-    operations: Those with ``orchestrated`` or ``gathered`` are answered, and no others.
-    """
+    """Serves those *operations* that are ``orchestrated`` or ``gathered`` to peers."""
 
     def __init__(
         self, operations: Iterable[Operation], streams: Streams, audit: AuditLog, peers: Peers
@@ -75,7 +72,7 @@ class ForwardedCalls:
         return await _or_problem(answer)
 
     async def _open(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
-        """The name of a service, to be opened once. A caller who may not is refused now."""
+        """Authorise a forwarded stream and return a single-use service name for opening it."""
 
         async def answer() -> JsonObject:
             row, caller, request = _read(self._stream_rows, node, body)
@@ -120,7 +117,7 @@ class ForwardedCalls:
         *,
         dry_run: bool = False,
     ) -> Any:
-        """Run *work* if *caller* may do *action*. A change is on record before it is made."""
+        """Run *work* if *caller* may perform *action*. A change is audited before it starts."""
         await self._check(action, caller, target, dry_run=dry_run)
         if not RULES[action].changes:
             return await work()
@@ -137,7 +134,7 @@ class ForwardedCalls:
                 try:
                     await self._record(action, caller, target, outcome, dry_run=dry_run)
                 except NovaCronError as exc:
-                    log.error("the outcome of a call is not in the audit log: %s", exc)
+                    log.error("cannot write the outcome of a call to the audit log: %s", exc)
         return answer
 
     async def _check(
@@ -152,7 +149,7 @@ class ForwardedCalls:
                 audited_as(action, dry_run=dry_run), str(caller), target, caller.via, details
             )
         except NovaCronError as exc:
-            log.error("a denied call is not in the audit log: %s", exc)
+            log.error("cannot write a denied call to the audit log: %s", exc)
         raise ForbiddenError(f"{action} is not allowed", why=decision.why, remedy=decision.remedy)
 
     async def _record(
@@ -169,20 +166,20 @@ class ForwardedCalls:
 
 
 def _origin(caller: Caller) -> dict[str, str]:
-    """For the audit log: the forwarding node, and the client's address if that node names it."""
+    """Return the audit details: the forwarding node and, if known, the client's address."""
     address = caller.principal.address
     return {"via": caller.via, "client": address} if address else {"via": caller.via}
 
 
 def _target(row: Operation | StreamRow, request: BaseModel) -> str:
-    """The target for the audit log: the path that a direct call would have had."""
+    """Return the audit target: the path that a direct call would have had."""
     return PREFIX + row.path.format(**request.model_dump())
 
 
 def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any, Caller, Any]:
-    """The row, who asks, and the record of the request.
+    """Parse a forwarded request into its operation, caller and request record.
 
-    Raises StreamInvalidError: it means nothing here.
+    Raises StreamInvalidError if the request is unknown or invalid.
     """
     from pydantic import ValidationError
 
@@ -200,16 +197,17 @@ def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any,
             body.caller.address[:_LONGEST],
         )
     except (KeyError, TypeError, ValueError, ValidationError) as exc:
-        # Without the values: they may be secrets.
+        # Omit the values: they may be secrets.
         raise StreamInvalidError(
-            "this node cannot read a call that another one passes on",
-            why=f"its release may be another ({type(exc).__name__})",
-            remedy="upgrade the older of the two",
+            "cannot parse a request forwarded by another node",
+            why=f"the nodes may run different releases ({type(exc).__name__})",
+            remedy="upgrade the older of the two nodes",
         ) from None
     return row, Caller(principal, via=node), request
 
 
 async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
+    """Run *answer* and wrap its result or its error in a response."""
     try:
         return ForwardedResponse(answer=await answer())
     except Exception as exc:
@@ -217,16 +215,16 @@ async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedR
 
 
 def _problem(error: Exception) -> JsonObject:
-    """*error* as the forwarding node will raise it, as if it had happened there."""
+    """Encode *error* so that the forwarding node can raise it as its own."""
     if isinstance(error, NovaCronError) and status_of(error) != 500:
         return told_of(error, status_of(error))
     incident = secrets.token_hex(8)
-    log.error("incident %s: a call of another node failed unexpectedly", incident, exc_info=error)
+    log.error("incident %s: a forwarded call failed unexpectedly", incident, exc_info=error)
     return {
         "status": 500,
         "code": "api.incident",
         "what": "an unexpected error",
-        "why": f"the log of the node that has the machine has it as incident {incident}",
+        "why": f"see incident {incident} in the log of the node that hosts the VM",
         "remedy": "",
         "key": "",
     }

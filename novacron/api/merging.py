@@ -1,6 +1,7 @@
-"""Merges the numbered rows of several nodes by time, and keeps the position in each in one cursor. Pure.
+"""Merges the numbered rows of several nodes by time, with one cursor for all positions. Pure.
 
-Clocks differ between nodes and may step, so time only interleaves the nodes. Positions are each node's
+Clocks differ between nodes and may step, so time only interleaves the nodes. Positions are each
+node's
 own numbers: therefore no row is lost or repeated, and any node can continue from a cursor.
 """
 
@@ -22,7 +23,7 @@ MAX_PAGE_BYTES: Final = 4 * MIB
 class Row(Record):
     time: float
     position: int
-    """From here, the node's next page begins with this row."""
+    """The position from which the node's next page starts with this row."""
     content: JsonObject
 
 
@@ -31,9 +32,9 @@ class NodePage(Record):
 
     rows: Sequence[Row]
     end: int
-    """The position after all of them."""
+    """The position after the last row."""
     continues_at: float | None = None
-    """The time of the first row that the node has not looked at; None if it has no more."""
+    """The time of the first row that the node has not scanned; None if there are no more."""
 
 
 class MergedPage(Record):
@@ -43,7 +44,7 @@ class MergedPage(Record):
 
 
 def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> MergedPage:
-    """The first *limit* rows of *pages*, which are by node id, and each node's position after them."""
+    """Merge *pages*, keyed by node id, into at most *limit* rows and each node's new position."""
 
     def entries(node_id: str) -> Iterator[tuple[float, str, Row | None]]:
         page = pages[node_id]
@@ -83,7 +84,7 @@ class Cursor:
         return self._positions.get(_key(node_id))
 
     def advance(self, positions: Mapping[str, int]) -> None:
-        """The other nodes keep their positions: they may answer again."""
+        """Update the given nodes' positions and keep the rest, since those nodes may return."""
         self._positions |= {_key(node_id): position for node_id, position in positions.items()}
 
     def __str__(self) -> str:

@@ -1,1 +1,1 @@
-"""The table of operations as gRPC. Imported with the first call."""
+"""Serves the operation table over gRPC. Imported on the first call."""

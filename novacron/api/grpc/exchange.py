@@ -1,4 +1,4 @@
-"""One call as gRPC has it on HTTP/2: messages with their length, a deadline, a status at the end."""
+"""gRPC framing on HTTP/2: length-prefixed messages, a deadline and a trailing status."""
 
 from __future__ import annotations
 
@@ -54,25 +54,23 @@ CODES: dict[int | str, Code] = {
     502: Code.UNAVAILABLE,
     503: Code.UNAVAILABLE,
 }
-"""By a problem's code, or else by its status in HTTP."""
+"""gRPC status by error code, or else by HTTP status."""
 
 LONGEST_TEXT = 1500
-"""Bytes of an error's text. Escaping triples them, and clients refuse trailers above 8 KiB."""
+"""Escaping can triple the size, and clients reject trailers above 8 KiB."""
 _PREFIX = struct.Struct(">BI")
-"""Whether a message is compressed, and its length."""
+"""The compressed flag and the length of a message."""
 _TIMEOUT = re.compile(rb"(\d{1,9})([HMSmun])")
 _SECONDS = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 _calls = observe.Counter(
-    "novacron_api_grpc_calls_total", "Calls by gRPC that ended, by status.", ("code",)
+    "novacron_api_grpc_calls_total", "Completed gRPC calls, by status.", ("code",)
 )
 
 
 class Exchange:
-    """Args:
-    method: Its descriptor; None where there is no such method.
-    """
+    """The messages and status of one gRPC call. *method* is its descriptor, or None if unknown."""
 
     def __init__(self, method: Any, scope: Scope, receive: Receive, send: Send) -> None:
         self._method = method
@@ -87,19 +85,19 @@ class Exchange:
         self.code: Code | None = None
         self.request_id = ""
         self.wanted: trio.CancelScope = scope["state"]["wanted"]
-        """Cancelled when the client leaves, or its deadline passes."""
+        """Cancelled when the client disconnects or its deadline passes."""
         self._deadline = math.inf
         if timeout := _TIMEOUT.fullmatch(find_header(self._asked, b"grpc-timeout") or b""):
             self._deadline = trio.current_time() + int(timeout[1]) * _SECONDS[timeout[2]]
             self.wanted.deadline = self._deadline
 
-    # --- What comes -----------------------------------------------------------------------------
+    # --- Receiving ------------------------------------------------------------------------------
 
     async def receive(self, limit: int, key: str = "") -> dict[str, Any] | None:
         """The fields of the next message; None once the client has sent all.
 
         Raises:
-          BodyTooLargeError: it is above *limit*, which the configuration's *key* sets.
+          BodyTooLargeError: the message exceeds *limit* bytes, set by the configuration *key*.
           InvalidRequestError, Disconnected
         """
         if not await self._has(1):
@@ -112,18 +110,19 @@ class Exchange:
         try:
             return decode(self._method.input_type, data)
         except (DecodeError, ValueError):
-            raise _invalid(f"it is not a {self._method.input_type.full_name}") from None
+            raise _invalid(f"not a valid {self._method.input_type.full_name}") from None
 
     async def request(self, limit: int, key: str = "") -> dict[str, Any]:
-        """The first message, which is the only one unless the method takes a stream."""
+        """Read the first message, which must be the only one unless the method takes a stream."""
         fields = await self.receive(limit, key)
         if fields is None:
-            raise _invalid("the call has none")
+            raise _invalid("missing request message")
         if not self._method.client_streaming and await self._has(1):
-            raise _invalid("the method takes only one")
+            raise _invalid("the method takes only one message")
         return fields
 
     async def _has(self, length: int) -> bool:
+        """Buffer at least *length* bytes; return False if the request ends first."""
         while len(self._held) < length and not self._whole:
             message = await self._receive()
             if message["type"] == "http.disconnect":
@@ -134,7 +133,7 @@ class Exchange:
 
     async def _take(self, length: int) -> bytes:
         if not await self._has(length):
-            raise _invalid("it is shorter than it says")
+            raise _invalid("truncated message")
         data = bytes(self._held[:length])
         del self._held[:length]
         return data
@@ -148,19 +147,19 @@ class Exchange:
         ):
             self._trailers[b"grpc-accept-encoding"] = b"identity,deflate,gzip"
             raise UnsupportedEncodingError(
-                "unsupported grpc-encoding", remedy="compress with gzip or deflate, or not at all"
+                "unsupported grpc-encoding", remedy="use gzip, deflate or no compression"
             )
-        unpacker = zlib.decompressobj(32 + zlib.MAX_WBITS)  # Takes the heads of both formats.
+        unpacker = zlib.decompressobj(32 + zlib.MAX_WBITS)  # Detects gzip and zlib headers.
         try:
             data = unpacker.decompress(data, limit + 1)
         except zlib.error:
-            raise _invalid("it is compressed, but not by gzip or deflate") from None
+            raise _invalid("invalid gzip or deflate data") from None
         _check_size(len(data), limit, key)
         if not unpacker.eof:
-            raise _invalid("its compressed data has no end")
+            raise _invalid("truncated compressed data")
         return data
 
-    # --- What goes ------------------------------------------------------------------------------
+    # --- Sending -- ------------------------------------------------------------------------------
 
     async def begin(self) -> None:
         if not self._begun:
@@ -178,7 +177,7 @@ class Exchange:
         self._note_problem({"status": problem.status, "detail": problem.detail, **problem.members})
 
     async def refuse(self, message: Message) -> None:
-        """A ``send`` for the gate: the problem document it refuses with becomes the status."""
+        """Act as the gate's ASGI ``send``: convert its problem document to a gRPC status."""
         if message["type"] == "http.response.start":
             headers = dict(message["headers"])
             self.request_id = headers[b"x-request-id"].decode()
@@ -197,22 +196,22 @@ class Exchange:
             self._trailers[b"novacron-key"] = _escaped(problem["key"])
 
     async def finish(self, changes: bool) -> None:
-        """Send the status. A call that has none was given up by its client."""
+        """Send the gRPC status. If none is set, the client cancelled or the deadline passed."""
         if self.code is None:
             late = trio.current_time() >= self._deadline
             self.code = Code.DEADLINE_EXCEEDED if late else Code.CANCELLED
         _calls.inc(self.code.name)
-        # Only where a log has it: to pack a header that is new each time is a tenth of a read.
+        # Only if a log has the id: encoding a unique header costs a tenth of a read call.
         if self.request_id and (changes or self.code is not Code.OK):
             self._trailers[b"x-request-id"] = self.request_id.encode()
         if changes and self._outcome_unknown:
-            # Forbids a retry, also to a client whose policy repeats UNAVAILABLE.
+            # Forbids a retry, even if the client's policy retries UNAVAILABLE.
             self._trailers[b"grpc-retry-pushback-ms"] = b"-1"
         trailers = [(b"grpc-status", b"%d" % self.code), *self._trailers.items()]
         if self._begun:
             await self._send({"type": "http.response.trailers", "headers": trailers})
         else:
-            # In one frame: clients retry only a call that has had no headers before its status.
+            # Trailers-only response: clients retry only if no headers preceded the status.
             await self._send({**self._start(trailers), "complete": True})
 
     def _start(self, more: Headers) -> Message:

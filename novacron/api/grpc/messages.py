@@ -1,6 +1,7 @@
-"""Between Protocol Buffers and the plain values of records.
+"""Converts between Protocol Buffers messages and plain Python values.
 
-The messages are those of ``descriptors.binpb``, which ``make docs`` compiles from ``novacron.proto``:
+The messages are those of ``descriptors.binpb``, which ``make docs`` compiles from
+``novacron.proto``:
 a node neither builds the schemas of all records nor needs a compiler.
 """
 
@@ -36,17 +37,20 @@ def class_of(descriptor: Any) -> Any:
 
 
 def decode(descriptor: Any, data: bytes) -> dict[str, Any]:
-    """The fields that are set. Raises DecodeError, and ValueError for a number that JSON has not."""
+    """Decode a protobuf message into a dict of the fields that are set.
+
+    Raises DecodeError, or ValueError for a number that JSON cannot represent.
+    """
     fields: dict[str, Any] = _plain(class_of(descriptor).FromString(data))
     return fields
 
 
 def encode(descriptor: Any, content: Mapping[str, Any]) -> bytes:
-    """Leaves out fields that the message has not, as those in the answer of a newer node."""
+    """Encode *content* as a protobuf message, omitting unknown fields, e.g. from a newer node."""
     try:
         message = _maker(descriptor)(content)
     except (TypeError, ValueError, json_format.ParseError):
-        # Keys that are numbers, and names of files that are not UTF-8.
+        # Numeric keys, and file names that are not UTF-8.
         text = json.dumps(content, ensure_ascii=False).encode(errors="replace")
         message = _maker(descriptor)(json.loads(text))
     data: bytes = message.SerializeToString()
@@ -76,7 +80,7 @@ def _is_map(field: Any) -> bool:
 
 @cache
 def _maker(descriptor: Any) -> Convert:
-    """Makes a message of plain values."""
+    """Return a function that builds a protobuf message from plain values."""
     made = class_of(descriptor)
     if descriptor.file.package == "google.protobuf":
         return lambda content: json_format.ParseDict(content, made())
@@ -105,6 +109,6 @@ def _field_maker(field: Any) -> Convert:
 
 def _value_maker(field: Any) -> Convert:
     if (inner := field.message_type) is not None:
-        # Looked up late: a message may hold itself.
+        # Looked up lazily: a message type may be recursive.
         return lambda value: _maker(inner)(value)
     return int if field.type == FieldDescriptor.TYPE_INT64 else lambda value: value

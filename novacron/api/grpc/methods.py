@@ -1,4 +1,4 @@
-"""Which method of the service stands for which row, and the names that the node and the .proto file share."""
+"""Maps operations to gRPC methods, and defines the names shared with the .proto file."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ SERVICE = f"{PACKAGE}.NovaCron"
 OTHERS = "other_fields"
 """The field that holds the undeclared fields of an open record."""
 WRAPPED = "values"
-"""The one field of a message around a list or a map, where "empty" and "not given" differ."""
+"""The only field of a message that wraps a list or map to distinguish "empty" from "unset"."""
 
 Kind = Literal["unary", "watch", "upload", "download", "duplex"]
 
 WATCHES = {"event.list": "EventWatch", "task.read": "TaskWatch"}
-"""Operations that wait for news, and the methods that go on doing so."""
+"""Long-polling operations and their server-streaming methods."""
 DOWNLOADS = frozenset({"vm.export"})
 """Streams to which the client sends nothing."""
 
@@ -46,7 +46,7 @@ def methods(operations: Iterable[Operation], streams: Iterable[StreamRow]) -> It
             yield Method(WATCHES[operation.name], "watch", operation)
     for row in streams:
         if row.name == "event.follow":
-            continue  # EventWatch has it, with messages of a type.
+            continue  # Covered by EventWatch, with typed messages.
         kind: Kind = "upload" if row.uploads else "download" if row.name in DOWNLOADS else "duplex"
         yield Method(camel_case(row.name), kind, row)
 

@@ -1,4 +1,4 @@
-"""Calls by gRPC, on their way through the gate to the handlers that REST has too."""
+"""Routes gRPC calls through the gate to the same handlers as REST."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from novacron.api.rest.gate import Gate
 
 WAIT = 20.0
-"""Seconds that a watch waits for news before it asks again."""
 
 
 class Grpc:
@@ -66,8 +65,11 @@ class Grpc:
 
 
 class _Rpc:
-    """One call. The gate asks for its route once it knows the caller, has it read once the caller is
-    allowed, and has it answered once a change is on record."""
+    """One gRPC call.
+
+    The gate calls ``route`` after authentication, ``read`` after authorisation, and the handler
+    after auditing a change.
+    """
 
     _call: Call
 
@@ -86,24 +88,25 @@ class _Rpc:
         self._exchange.request_id = call.id
         if self._method is None and not self._reflects:
             raise RouteNotFoundError(
-                f"there is no method {path[:200]}", remedy="reflection lists those of this node"
+                f"unknown gRPC method {path[:200]}",
+                remedy="list the methods with gRPC server reflection",
             )
         self._note_dry_run()
         return path, self._method.row.action if self._method else "access.read", self._answer
 
     async def read(self) -> Message:
-        """A ``receive`` for the gate. Reads the first message, which says what the call is about."""
+        """Act as the gate's ASGI ``receive``: read the first message, which names the target."""
         if self._method is not None and self._exchange.code is None:
             fields = await self._exchange.request(
                 self._gate.max_request_bytes, "api.max_request_bytes"
             )
             scope = self._call.scope
             node = (find_header(scope["headers"], b"novacron-node") or b"").decode(errors="replace")
-            # The audit log names the same target, whichever way a call came.
+            # The audit log names the same target for REST and gRPC.
             parts = self._method.row.path.split("/")
             path = "/".join(str(fields.get(p[1:-1], p)) if "{" in p else p for p in parts)
             scope["path"] = f"{PREFIX}/nodes/{node}{path}" if node else PREFIX + path
-            # No path has an empty part, and handlers count on that.
+            # Handlers rely on path parameters being non-empty.
             given = {k: v for k, v in fields.items() if v != "" or f"{{{k}}}" not in parts}
             self._fields, self._node = named_node(given, node) if "{vm}" in parts else (given, node)
             self._note_dry_run()
@@ -134,7 +137,7 @@ class _Rpc:
                 return
             if not isinstance(cause, Disconnected):
                 raise
-        # To cancel is how a client leaves a console.
+        # Cancelling is the normal way to disconnect from a console.
         if self._exchange.code is Code.OK or (self._method and self._method.kind == "duplex"):
             self._call.status = 200
 
@@ -146,7 +149,7 @@ class _Rpc:
         wanted = self._exchange.wanted
         if wanted.cancel_called:
             return
-        # A change that has begun is finished, as with REST: no client decides where it breaks off.
+        # As with REST, a change that has started runs to completion even if the client cancels.
         with trio.CancelScope() if RULES[operation.action].changes else wanted:
             answer = await self._gate.router.perform(operation, request, self._node, state)
             await self._exchange.send(answer)
@@ -170,8 +173,10 @@ class _Rpc:
         await work(_Chunks(self._exchange, first, state["deadline"], idle_timeout))
 
     async def _watch(self, operation: Operation, request: Any, state: dict[str, Any]) -> None:
-        """Answer at once, and again whenever there is news. Nothing is queued: a slow client is
-        behind in the feed that all share."""
+        """Send the current state, then every update.
+
+        Nothing is queued per client: a slow client lags behind in the shared feed.
+        """
         state["deadline"].deadline = math.inf
         first = True
         while True:
@@ -194,7 +199,7 @@ class _Chunks:
     """The messages of a call, with the interface of a WebSocket.
 
     Args:
-      first: The message that opened it.
+      first: The message that opened the stream.
       idle_timeout: Seconds for each further message of an upload to arrive.
     """
 
@@ -227,11 +232,11 @@ class _Chunks:
             message = await self._exchange.receive(MOST)
             self._deadline.deadline = math.inf
             if message is None and self._idle_timeout:
-                # No sign that a file is whole: Node.js also ends its side when it cancels.
+                # A half-close does not prove completion: Node.js also half-closes when it cancels.
                 raise StreamInvalidError(
-                    "the upload is not whole",
-                    why="it was closed before the end",
-                    remedy="send it again, with `end` set in its last message",
+                    "incomplete upload",
+                    why="the stream was closed before the end marker",
+                    remedy="repeat the upload with `end` set in its last message",
                 )
             self._message = {"end": True} if message is None else message
         return bytes(data)

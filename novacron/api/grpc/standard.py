@@ -1,4 +1,4 @@
-"""The services that tools expect of every server of gRPC: health and reflection."""
+"""The standard gRPC services: health and reflection."""
 
 from __future__ import annotations
 
@@ -17,19 +17,17 @@ from novacron.http.server import Stopping
 
 SERVICES = [f"{file.package}.{one.name}" for file in FILES.values() for one in file.service]
 SMALL = 1024
-"""Bytes of a request to either."""
 
 PROBES = {"": "/readyz", SERVICE: "/readyz", "liveness": "/livez", "startup": "/startupz"}
 """The probe behind each service name of the health protocol."""
 ARRIVAL = 10.0
-"""Seconds for a request to arrive."""
 LOOK_AGAIN = 1.0
 WATCHERS = 1000
-"""Calls of Watch at once: they need no token."""
+"""Concurrent Watch calls are limited because they need no token."""
 
 
 class Health:
-    """``grpc.health.v1.Health``. As the probes, it stands in front of the gate."""
+    """Implements ``grpc.health.v1.Health``. Like the HTTP probes, it bypasses the gate."""
 
     def __init__(self, verdict: Callable[[str], tuple[bool, str]]) -> None:
         self._verdict = verdict
@@ -73,7 +71,7 @@ class Health:
 
 
 def reflected(request: dict[str, Any]) -> dict[str, Any]:
-    """The answer to one request of ``ServerReflectionInfo``."""
+    """Return the response to one ``ServerReflectionInfo`` request."""
     try:
         answer = _looked_up(request)
     except KeyError:

@@ -4,8 +4,8 @@ To add an operation:
 
 1. Write its handler in the module of its subject, under ``@operation(name, route)``; ``vms.py`` has
    examples. A new module's group goes into ``_GROUPS`` below.
-2. Declare the request in ``requests.py`` (about machines: ``novacron/orchestration/requests.py``) and
-   the answer in ``answers/``.
+2. Declare the request in ``requests.py`` (about VMs: ``novacron/orchestration/requests.py``) and
+   the response in ``responses/``.
 3. If its action is new, give it a role in ``novacron/security/access/policy.py``, with
    ``changes=True`` unless the method is GET.
 4. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
@@ -61,5 +61,5 @@ _GROUPS = (
 
 
 def table(services: Services) -> tuple[Operation, ...]:
-    """Every operation; its handlers work with *services*."""
+    """Return all API operations, with their handlers bound to *services*."""
     return tuple(operation for group in _GROUPS for operation in group(services).table())

@@ -17,17 +17,17 @@ if TYPE_CHECKING:
 class Alerts(Group):
     @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList", gathered=True)
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
-        """The alerts of this node that fire or are pending, and how their delivery goes."""
+        """List this node's firing and pending alerts, and their delivery status."""
         return await (await self._alerting()).view()
 
     @operation("alert.rules", "GET /alerts/rules", action="alert.read", answer="AlertRuleList")
     async def rules(self, caller: Caller, request: Nothing) -> JsonObject:
-        """The alert rules that this node evaluates."""
+        """List the alert rules that this node evaluates."""
         return (await self._alerting()).rules()
 
     @operation("alert.test", "POST /alerts/test", answer="AlertDelivery")
     async def test(self, caller: Caller, request: Nothing) -> JsonObject:
-        """Send a test alert to each configured receiver, and say which took it."""
+        """Send a test alert to each configured receiver and report the results."""
         return await (await self._alerting()).test(str(caller))
 
     async def _alerting(self) -> Alerting:
@@ -35,9 +35,9 @@ class Alerts(Group):
         found = await monitoring.alerting() if monitoring is not None else None
         if found is None:
             raise NotHereError(
-                "this node evaluates no alerts",
-                why="that is turned off, or its component monitoring does not serve",
-                remedy="look at `novacron components` and the configuration",
+                "alerting is not available on this node",
+                why="alerting is disabled, or the monitoring component is not running",
+                remedy="check `novacron components` and the configuration",
                 key="monitoring.alerts.enabled",
             )
         return found

@@ -1,7 +1,7 @@
-"""Answer records, for the OpenAPI document and the reference. Handlers answer with plain
-values; tests hold those against these records. Nothing here is imported to answer a call.
+"""Response records, for the OpenAPI document and the API reference.
 
-Annotations are objects, not strings: Pydantic would compile each.
+Handlers return plain values, which tests validate against these records. Nothing here is imported
+to serve a call. Annotations are objects, not strings, which Pydantic would have to compile.
 """
 
 from novacron.api.operations.answers.alerts import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""Answer records about alerts, their rules and their receivers."""
+"""Response records for alerts, alert rules and receivers."""
 
 from typing import Literal
 
@@ -8,11 +8,11 @@ from novacron.api.operations.answers.answer import Answer, Moment
 
 
 class Alert(Answer):
-    """A rule whose condition holds."""
+    """An alert rule whose condition is currently true."""
 
     name: str
     state: Literal["pending", "firing"] = Field(
-        description="pending: not yet for as long as the rule asks."
+        description="pending: the condition has not yet lasted for the rule's duration."
     )
     severity: str
     since: Moment
@@ -23,38 +23,38 @@ class Alert(Answer):
 
 
 class AlertReceiver(Answer):
-    """Where alerts are sent."""
+    """A destination for alert notifications."""
 
     kind: Literal["webhook", "mail", "alertmanager"]
     target: str
     sent_at: Moment | None
-    error: str = Field(description="Why the last delivery failed; empty: it did not.")
+    error: str = Field(description="Why the last delivery failed; empty if it succeeded.")
 
 
 class AlertDelivery(Answer):
-    """How the last delivery to each receiver went."""
+    """The result of the last delivery to each receiver."""
 
     receivers: list[AlertReceiver]
 
 
 class AlertList(AlertDelivery):
-    """Those that fire first, and among them the most severe."""
+    """Active alerts: firing before pending, then by descending severity."""
 
     alerts: list[Alert]
     evaluated_at: Moment
-    problems: list[str] = Field(description="Rules that cannot be used, and why.")
+    problems: list[str] = Field(description="Unusable alert rules, with the reason for each.")
 
 
 class AlertRule(Answer):
-    """When an alert fires."""
+    """The condition under which an alert fires."""
 
     name: str
     severity: str
-    expression: str = Field(description="In PromQL.")
+    expression: str = Field(description="The condition, in PromQL.")
     for_seconds: float
 
 
 class AlertRuleList(Answer):
-    """The rules in force."""
+    """The active alert rules."""
 
     rules: list[AlertRule]

@@ -1,4 +1,4 @@
-"""The base class of all answer records."""
+"""The base class of all response records."""
 
 from typing import Annotated, Any
 
