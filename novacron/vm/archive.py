@@ -1,8 +1,8 @@
-"""A whole VM in one file, as a backup or to take elsewhere.
+"""Export and import of a whole VM as one tar archive.
 
-It is a tar archive that people can open: ``machine.json``, the disks as compressed qcow2 files without
-backing files, ISOs, kernel, initrd, state files, and ``SHA256SUMS`` at the end, for ``sha256sum -c``. So it
-can be sent while it is written, disk after disk. Snapshots are left out.
+The archive holds ``machine.json``, the disks as compressed qcow2 files without backing files, ISOs,
+kernel, initrd and state files. ``SHA256SUMS`` (for ``sha256sum -c``) comes last, so that the
+archive can be streamed while it is written. Snapshots are left out.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from novacron.vm.storage.pools import Pool, Pools, publish
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
 FIRST_FORMAT, FORMAT = 1, 2
-"""The first has no ISOs and only the first spec version. It is written where it suffices, for older nodes."""
+"""Format 1 (no ISOs, first spec version) is written where it suffices, for older nodes."""
 DESCRIPTION, SUMS = "machine.json", "SHA256SUMS"
 BOOT = ("kernel", "initrd")
 PIECE = MIB
@@ -59,7 +59,7 @@ async def export(
     state: Mapping[str, bytes],
     progress: Progress | None = None,
 ) -> str:
-    """Send the archive of *vm*, whose volumes nothing writes to, and return its SHA-256.
+    """Stream the archive of *vm* and return its SHA-256. Nothing may write to its volumes.
 
     Args:
       images: By id; at least its kernel and initrd.
@@ -84,14 +84,14 @@ async def export(
 
 
 def _portable(vm: Vm) -> Vm:
-    """Without its status on this host, and without empty drives."""
+    """Return *vm* without its host-specific status and without empty drives."""
     disks = [disk for disk in vm.disks if registry.drive_of(disk).copied_to(vm.id, disk.pool)]
     fields = vm.model_dump(include={*VmSpec.model_fields, "id", "created_at"})
     return Vm.model_validate(fields | {"disks": disks})
 
 
 async def _media(pools: Pools, vm: Vm, known: Mapping[str, Image]) -> dict[str, Path]:
-    """The files of its ISOs, kernel and initrd, by their names in the archive."""
+    """Return the paths of the VM's ISOs, kernel and initrd, by archive member name."""
     found = {_iso_member(one): pools.get(one.pool).place(one.file) for one in registry.cdroms(vm)}
     for part in BOOT:
         if (image := known.get(getattr(vm, part))) is not None:
@@ -126,7 +126,7 @@ def _described(vm: Vm) -> bytes:
 
 
 class _Stream:
-    """Members of a tar archive on their way."""
+    """A streaming tar writer that checksums each member."""
 
     def __init__(self, send: Send, progress: Progress | None) -> None:
         self._send_on = send
@@ -153,7 +153,7 @@ class _Stream:
                 if not data:
                     raise VmInvalidError(
                         f"cannot export {name}",
-                        why="it became shorter meanwhile",
+                        why="the file shrank while it was read",
                         remedy="try again",
                     )
                 left -= len(data)
@@ -199,11 +199,11 @@ class Unpacked(Record):
     machine: Vm
     """Under its new id, with its files in place."""
     images: tuple[Image, ...]
-    """Its ISOs, kernel and initrd, which are not on record yet."""
+    """The VM's ISOs, kernel and initrd, not yet registered."""
 
 
 StoredUpload = dict[str, str | int]
-"""A received archive as a task stores it."""
+"""An uploaded archive in the form that a task stores."""
 
 
 def store_upload(received: Received) -> StoredUpload:
@@ -215,12 +215,12 @@ def load_upload(stored: StoredUpload) -> Received:
 
 
 def _image_id(vm_id: str, use: str) -> str:
-    """Derived from the VM's id, so that an undo step knows it beforehand."""
+    """Derive an image id from the VM's id, so that an undo step knows it in advance."""
     return str(uuid.uuid5(uuid.UUID(vm_id), use))
 
 
 async def remove_unpacked(pools: Pools, pool: Pool, id: str) -> None:
-    """Roll back :func:`unpack`, however far it came."""
+    """Delete the files of a complete or partial :func:`unpack`."""
     await driver_for(pools, pool.name).delete_vm(id)
     for use in (*BOOT, *(f"ide{channel}" for channel in IDE_CHANNELS)):
         await images.remove(pool, _image_id(id, use))
@@ -237,10 +237,10 @@ async def unpack(
     """Create the VM *id* in *pool* from a received archive, which is then removed.
 
     Args:
-      adapt: Changes or refuses the VM before anything is extracted. It gets the original's instance id.
+      adapt: Modifies or rejects the VM before anything is extracted. It gets the original's instance id.
 
     Raises:
-      VmInvalidError: the archive is damaged, or no export; says where.
+      VmInvalidError: the archive is corrupt or not a VM export.
       VmCapacityError: there is too little space.
     """
     name = received.name
@@ -271,28 +271,30 @@ async def unpack(
 class _Contents(Record):
     machine: Vm
     members: Mapping[str, tuple[int, int]]
-    """Name to place in the archive and size."""
+    """Offset and size by member name."""
     sums: Mapping[str, str]
 
 
 def _contents(path: Path, name: str) -> _Contents:
-    """The contents of the archive, checked against its own description. Blocks."""
+    """Index the archive and check its members against its VM spec. Blocks."""
     with open(path, "rb") as file:
         head = file.read(512)
         for magic, title, command in PACKED:
             if head.startswith(magic):
-                raise _refused(name, f"it is packed ({title})", f"unpack it: {command} {name}")
+                raise _refused(
+                    name, f"the archive is compressed ({title})", f"run `{command} {name}`"
+                )
         file.seek(0)
         members = _members(file, path.stat().st_size, name)
         if DESCRIPTION not in members:
-            raise _refused(name, "there is no machine.json in it", "give what `vm export` made")
+            raise _refused(name, "machine.json is missing", "use an archive from `vm export`")
         if SUMS not in members:
             raise _truncated(name)
         small = {}
         for member in (DESCRIPTION, SUMS):
             at, size = members[member]
             if size > MOST_DESCRIPTION:
-                raise _refused(name, f"{member} in it is too large", "export the VM again")
+                raise _refused(name, f"{member} is too large", "export the VM again")
             file.seek(at)
             small[member] = file.read(size)
     sums = {
@@ -304,11 +306,11 @@ def _contents(path: Path, name: str) -> _Contents:
     expected.update(_media_members(machine))
     optional = {SUMS, *(file.name for file in registry.state_files(machine))}
     for missing in expected - set(members):
-        raise _refused(name, f"{missing} is missing in it", "export the VM again")
+        raise _refused(name, f"{missing} is missing", "export the VM again")
     for unknown in set(members) - expected - optional:
-        raise _refused(name, f"{unknown} in it is no part of the VM", "take it out")
+        raise _refused(name, f"unexpected file {unknown}", "remove it from the archive")
     for unsummed in set(members) - set(sums) - {SUMS}:
-        raise _refused(name, f"SHA256SUMS in it has no sum of {unsummed}", "add the line")
+        raise _refused(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
     return _Contents(machine, members, sums)
 
 
@@ -322,7 +324,7 @@ def _members(file: BinaryIO, whole: int, name: str) -> dict[str, tuple[int, int]
                 plain = member.name.removeprefix("./")
                 if member.type not in REGULAR or "/" in plain or plain in members:
                     raise _refused(
-                        name, f"{member.name!r} in it is no plain file at the top", "take it out"
+                        name, f"{member.name!r} is not a regular top-level file", "remove the entry"
                     )
                 if member.offset_data + member.size > whole:
                     raise _truncated(name)
@@ -330,9 +332,9 @@ def _members(file: BinaryIO, whole: int, name: str) -> dict[str, tuple[int, int]
     except tarfile.ReadError as exc:
         if members:
             raise _truncated(name) from exc
-        raise _refused(name, "it is no tar archive", "give what `vm export` made") from exc
+        raise _refused(name, "not a tar archive", "use an archive from `vm export`") from exc
     except (tarfile.TarError, ValueError, OverflowError) as exc:
-        raise _refused(name, f"it is damaged: {exc}", "get it again") from exc
+        raise _refused(name, f"the archive is corrupt: {exc}", "copy it again") from exc
     return members
 
 
@@ -340,30 +342,28 @@ def _read_description(data: bytes, name: str) -> Vm:
     try:
         document = json.loads(data)
         if document["format"] not in (FIRST_FORMAT, FORMAT):
-            raise _refused(name, "a newer release made it", "upgrade this node first")
+            raise _refused(name, "the archive is from a newer release", "upgrade this node first")
         machine = Vm.model_validate_json(json.dumps(document["machine"]))
         if not re.fullmatch(NAME_PATTERN, machine.name):
             raise ValueError(f"{machine.name[:60]!r} is not a valid name")
     except ValidationError as exc:
         where = ".".join(map(str, exc.errors()[0]["loc"]))
         raise _refused(
-            name, f"machine.json in it is wrong at {where}: {exc.errors()[0]['msg']}", "correct it"
+            name, f"invalid machine.json at {where}: {exc.errors()[0]['msg']}", "correct the field"
         ) from None
     except (ValueError, KeyError, TypeError, RecursionError) as exc:
-        raise _refused(
-            name, f"machine.json in it cannot be read: {exc}", "export it again"
-        ) from None
+        raise _refused(name, f"invalid machine.json: {exc}", "export the VM again") from None
     try:
         registry.validate_devices(machine)
     except VmInvalidError as exc:
-        raise _refused(name, f"machine.json in it is wrong: {exc.what}", exc.remedy) from None
+        raise _refused(name, f"invalid machine.json: {exc.what}", exc.remedy) from None
     return machine
 
 
 async def _extract(
     path: Path, contents: _Contents, place: Path, name: str, progress: Progress | None
 ) -> None:
-    """Copy all members to *place* and compare their sums."""
+    """Extract all members to *place* and verify their checksums."""
     whole = sum(size for _, size in contents.members.values())
     done = 0
 
@@ -382,11 +382,7 @@ async def _extract(
                 if progress is not None:
                     trio.from_thread.run_sync(progress, done, whole)
         if digest.hexdigest() != contents.sums[member]:
-            raise _refused(
-                name,
-                f"{member} in it is damaged: its SHA-256 is not the one in SHA256SUMS",
-                "get it again",
-            )
+            raise _refused(name, f"SHA-256 mismatch for {member}", "copy the archive again")
 
     for member in contents.members:
         if member != SUMS:
@@ -394,8 +390,10 @@ async def _extract(
 
 
 def _relocated(contents: _Contents, pool: Pool, id: str, name: str) -> tuple[Vm, dict[str, Image]]:
-    """The VM as *id* in *pool*, and the images for its media by their names in the archive. No file name or
-    image id of the archive's is used."""
+    """Return the archived VM as *id* in *pool*, and its media images by member name.
+
+    No file name or image id from the archive is used.
+    """
     original = contents.machine
 
     def image(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
@@ -428,13 +426,13 @@ def _relocated(contents: _Contents, pool: Pool, id: str, name: str) -> tuple[Vm,
 
 
 async def _with_checked_disks(vm: Vm, place: Path, name: str) -> Vm:
-    """*vm* with the real sizes of the disks in *place*, which must be sound and have no backing file."""
+    """Check that the extracted disks are standalone qcow2; return *vm* with their real sizes."""
     checked = {}
     for disk in registry.writable_disks(vm):
         member = _disk_member(disk)
         found = await images.inspect(place / member, name=f"{member} of {name}", kind="disk")
         if found.format != "qcow2":
-            raise _refused(name, f"{member} in it is not a qcow2 file", "export the VM again")
+            raise _refused(name, f"{member} is not a qcow2 file", "export the VM again")
         changes = {"size_bytes": found.size_bytes, "format": "qcow2"}
         checked[disk.name] = disk.model_copy(update=changes)
     return vm.model_copy(update={"disks": tuple(checked.get(one.name, one) for one in vm.disks)})
@@ -446,7 +444,7 @@ async def _clear(place: Path) -> None:
 
 
 def _truncated(name: str) -> VmInvalidError:
-    return _refused(name, "its end is missing", "copy or download it again")
+    return _refused(name, "the archive is truncated", "copy or download it again")
 
 
 def _refused(name: str, why: str, remedy: str) -> VmInvalidError:

@@ -13,19 +13,19 @@ from novacron.errors import (
 
 
 class VmError(NovaCronError):
-    """In virtual machines, their images and disks."""
+    """The base of errors about VMs, images and disks."""
 
     code = "vm"
 
 
 class VmNotFoundError(VmError, NotFoundError):
-    """There is no such machine, image, disk, snapshot or pool."""
+    """The VM, image, disk, snapshot or pool does not exist."""
 
     code = "vm.not_found"
 
 
 class VmConflictError(VmError, ConflictError):
-    """The machine's state forbids it, or the name, port or image is in use."""
+    """The VM's state forbids the operation, or the name, port or image is in use."""
 
     code = "vm.conflict"
 
@@ -37,19 +37,19 @@ class VmInvalidError(VmError, InvalidError):
 
 
 class VmCapacityError(VmError, ConflictError):
-    """This host has too little memory, disk or processor for it."""
+    """This host has too little memory, disk space or CPU."""
 
     code = "vm.capacity"
 
 
 class VmUnavailableError(VmError, UnavailableError):
-    """Something it needs is not on this host, such as QEMU."""
+    """This host lacks a requirement, such as QEMU."""
 
     code = "vm.unavailable"
 
 
 class VmUnresponsiveError(VmError, TransientError):
-    """QEMU or the guest did not answer in time."""
+    """QEMU or the guest did not respond in time."""
 
     code = "vm.unresponsive"
 

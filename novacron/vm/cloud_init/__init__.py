@@ -1,1 +1,1 @@
-"""The seed disk that configures a guest at its first start."""
+"""The cloud-init seed disk, which configures a guest at first boot."""

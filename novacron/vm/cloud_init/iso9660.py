@@ -1,6 +1,6 @@
-"""A small ISO 9660 image with Joliet names: a few files in one directory. Pure.
+"""A minimal ISO 9660 writer with Joliet names: a few files in one directory. Pure.
 
-Enough for what a guest reads at its first start, and one program less that a host must have.
+Sufficient for a cloud-init seed, and saves the host a dependency.
 """
 
 from __future__ import annotations
@@ -13,16 +13,15 @@ PRIMARY, JOLIET, END = 16, 17, 18
 """Sectors of the volume descriptors. Four path tables and two directories follow."""
 FIRST_TABLE, PRIMARY_DIRECTORY, JOLIET_DIRECTORY, FIRST_FILE = 19, 23, 24, 25
 PADDING = 150
-"""Empty sectors at the end, as other programs add them: guests that look for labels read further than
-a few files reach, and some give up on a disk that is shorter (busybox)."""
+"""Guests probing for labels read past the files, and some (busybox) reject a shorter disk."""
 NO_DATE = b"0" * 16 + b"\0"
 EPOCH = bytes((70, 1, 1, 0, 0, 0, 0))
 
 
 def iso_image(volume: str, files: Mapping[str, bytes]) -> bytes:
-    """*volume* is its label. Names are up to 30 ASCII characters.
+    """Build an ISO image labelled *volume*. File names are up to 30 ASCII characters.
 
-    Raises ValueError: there are more files than fit into one sector's directory.
+    Raises ValueError: the directory does not fit into one sector.
     """
     places: dict[str, tuple[int, int]] = {}
     sector = FIRST_FILE
@@ -48,7 +47,7 @@ def iso_image(volume: str, files: Mapping[str, bytes]) -> bytes:
 
 
 def _both(value: int) -> bytes:
-    """A number in both byte orders, as the format wants most of them."""
+    """Encode *value* in both byte orders, as ISO 9660 requires."""
     return struct.pack("<I", value) + struct.pack(">I", value)
 
 
@@ -75,7 +74,7 @@ def _descriptor(volume: str, sectors: int, *, joliet: bool) -> bytes:
             _both(sectors),
             (b"%/E" if joliet else b"").ljust(32, b"\0"),  # Joliet, level 3
             _both_short(1),  # volumes of the set
-            _both_short(1),  # number of this one
+            _both_short(1),  # volume sequence number
             _both_short(SECTOR),
             _both(10),  # bytes of a path table
             struct.pack("<II", tables, 0),
@@ -95,13 +94,13 @@ def _directory(at: int, places: Mapping[str, tuple[int, int]], *, joliet: bool) 
         _record(b"\1", at, SECTOR, directory=True),
     ]
     for name in sorted(places):
-        # Linux shows the first form in small letters and without what follows the name, so that it
-        # finds the files also where it cannot read the second.
+        # Linux shows the plain ISO name in lower case and without its suffix, so it finds the files
+        # even without Joliet support.
         identifier = name.encode("utf-16-be") if joliet else f"{name.upper()}.;1".encode("ascii")
         records.append(_record(identifier, *places[name]))
     data = b"".join(records)
     if len(data) > SECTOR:
-        raise ValueError("there are too many files")
+        raise ValueError("too many files for one ISO directory sector")
     return data
 
 

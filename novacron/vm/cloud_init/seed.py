@@ -1,8 +1,7 @@
-"""The seed that cloud-init reads at a guest's first start: its name, who may log in, and what its
-operator wants besides.
+"""The cloud-init seed: a guest's host name, SSH keys and user data.
 
-It finds this on a small disk with the label ``cidata`` (cloud-init's data source NoCloud). Operators'
-user data go along as they are; ours are a part behind them that adds to lists and replaces nothing.
+The seed is a small disk labelled ``cidata`` (the NoCloud data source). The operator's user data is
+passed on unchanged; ours follows as a MIME part that appends to lists and replaces nothing.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ KINDS = {
     "## template: jinja": "text/jinja2",
     "#!": "text/x-shellscript",
 }
-"""First line to what cloud-init calls it; the longer of two that begin alike stands first."""
+"""Content type by first line. Of two overlapping prefixes, the longer comes first."""
 
 GUEST_AGENT = """\
 command -v qemu-ga >/dev/null || {
@@ -60,23 +59,23 @@ if command -v systemctl >/dev/null; then systemctl enable --now qemu-guest-agent
 else rc-update add qemu-guest-agent; rc-service qemu-guest-agent start
 fi || true
 """
-"""Not by ``packages``: that would ask the distribution's servers also where the agent is there."""
+"""``packages`` would contact the package mirrors even if the agent is already installed."""
 
 
 def check_user_data(data: bytes | str) -> str:
     """User data as they are kept: text that cloud-init understands, or nothing.
 
     Raises:
-      VmInvalidError: cloud-init would leave them out without a word, or they are too large.
+      VmInvalidError: cloud-init would silently ignore the data, or it is too large.
     """
     if isinstance(data, bytes) and data[:2] == b"\x1f\x8b":
         data = _unpacked(data)
     text = read_text(data, "use the user data")
     if len(text.encode()) > MOST_USER_DATA:
-        raise _refused("they are larger than 1 MiB", "have them fetch the rest: #include URL")
+        raise _refused("the data exceeds 1 MiB", "load the rest with #include URL")
     if not text.strip():
         return ""
-    # cloud-init looks at the first line alone, and people put a comment above it.
+    # cloud-init only checks the first line, and people put comments above it.
     text = re.sub(r"\A(?:[ \t]*\n|# .*\n|---[ \t]*\n)+(?=#cloud-config)", "", text, flags=re.I)
     text = text.strip("\n") + "\n"
     kind = _kind(text)
@@ -90,14 +89,14 @@ def instance_id(vm: Vm) -> str:
 
 
 def seed_files(machine: Vm) -> dict[str, bytes]:
-    """Name to content of what *machine* is to find. Pure."""
-    # JSON is YAML too, but for letters beyond 16 bits, which are therefore written out.
+    """Return the content of the VM's cloud-init seed files, by name. Pure."""
+    # JSON is valid YAML except for surrogate escapes, so non-ASCII text is not escaped.
     files = {
         "meta-data": _json({"instance-id": instance_id(machine), "local-hostname": machine.name}),
         "user-data": _user_data(machine),
     }
     if len(machine.nics) > 1:
-        # Left alone, cloud-init brings up the first one.
+        # By default cloud-init only brings up the first NIC.
         files["network-config"] = _json(
             {
                 "version": 1,
@@ -116,17 +115,14 @@ def seed_files(machine: Vm) -> dict[str, bytes]:
 
 
 def seed_image(machine: Vm) -> bytes:
-    """The content of that disk. Pure.
-
-    Raises VmInvalidError: cloud-init could not use the machine's user data.
-    """
+    """Build the VM's cloud-init seed ISO. Raises VmInvalidError for invalid user data."""
     return iso_image(LABEL, seed_files(machine))
 
 
 async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
-    """Make the seed of *machine*, or make it anew. Returns its file, relative to *pool*, and size.
+    """Create or replace the VM's seed ISO; return its path relative to *pool*, and its size.
 
-    Raises VmInvalidError: cloud-init could not use the machine's user data.
+    Raises VmInvalidError: the user data is invalid.
     """
     file = f"{directory_of(machine.id)}/seed.iso"
     image = seed_image(machine)
@@ -137,7 +133,7 @@ async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
 
 def _user_data(machine: Vm) -> bytes:
     ours: dict[str, Any] = {
-        # For whatever is in both: the operator's stays, and lists are added up.
+        # On a conflict the operator's value wins; lists are concatenated.
         "merge_how": [
             {"name": "list", "settings": ["append"]},
             {"name": "dict", "settings": ["no_replace", "recurse_list"]},
@@ -153,7 +149,7 @@ def _user_data(machine: Vm) -> bytes:
     kind = _kind(theirs)
     boundary = f"==={hashlib.sha256(theirs.encode() + config).hexdigest()[:32]}==="
     parts = [
-        # A message of several parts is one part as it is.
+        # A multipart message is nested unchanged.
         theirs.encode() if kind == "multipart" else _part(kind, "user-data", theirs.encode()),
         _part("text/cloud-config", "novacron", config),
     ]
@@ -183,12 +179,10 @@ def _kind(text: str) -> str:
     if text[:4096].lower().startswith(("content-type:", "mime-version:")):
         if email.message_from_string(text).is_multipart():
             return "multipart"
-        raise _refused(
-            "they are a MIME message without parts", "give the content of the part alone"
-        )
+        raise _refused("the MIME message is not multipart", "pass the message body alone")
     first = text.split("\n", 1)[0][:40]
-    remedy = "begin them with the line #cloud-config, or for a script with #!/bin/sh"
-    raise _refused(f"cloud-init does not know what begins with {first!r}", remedy)
+    remedy = "start the data with the line #cloud-config, or #!/bin/sh for a script"
+    raise _refused(f"cloud-init does not recognise the first line {first!r}", remedy)
 
 
 def _check_config(text: str) -> None:
@@ -197,13 +191,10 @@ def _check_config(text: str) -> None:
     except yaml.YAMLError as exc:
         mark = getattr(exc, "problem_mark", None)
         where = f" in line {mark.line + 1}" if mark else ""
-        why = getattr(exc, "problem", None) or "it cannot be read"
-        raise _refused(f"they are no YAML{where}: {why}", "correct the line") from None
+        why = getattr(exc, "problem", None) or "syntax error"
+        raise _refused(f"invalid YAML{where}: {why}", "correct the line") from None
     if not isinstance(found, dict):
-        raise _refused(
-            "there is nothing like `packages: [vim]` in them",
-            "write them as cloud-init describes it",
-        )
+        raise _refused("the cloud-config is not a YAML mapping", "use keys like `packages: [vim]`")
 
 
 def _unpacked(data: bytes) -> bytes:
@@ -211,7 +202,7 @@ def _unpacked(data: bytes) -> bytes:
         with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
             return file.read(2 * MOST_USER_DATA + 2)
     except (OSError, EOFError, zlib.error):
-        raise _refused("they are packed, and damaged", "give the plain text") from None
+        raise _refused("the gzip data is corrupt", "pass the uncompressed text") from None
 
 
 def _refused(why: str, remedy: str) -> VmInvalidError:

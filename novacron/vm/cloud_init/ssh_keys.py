@@ -1,4 +1,4 @@
-"""Public keys for a guest, as people save and paste them."""
+"""Parsing of SSH public keys, as people save and paste them."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ LINE = re.compile(
     r"(?P<kind>(?:sk-)?(?:ssh|ecdsa)-[a-z0-9-]+(?:@openssh\.com)?)[ \t]+(?P<key>[A-Za-z0-9+/=]+)"
     r"(?P<comment>.*)"
 )
-EXAMPLE = "give the file that ends with .pub, such as ~/.ssh/id_ed25519.pub"
+EXAMPLE = "pass the .pub file, such as ~/.ssh/id_ed25519.pub"
 
 
 def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
     """The public keys in a ``.pub`` file, an ``authorized_keys`` or PuTTY's export, a line each.
 
     Raises:
-      VmInvalidError: there is none, one is damaged, or it is a private key, which nobody may have.
+      VmInvalidError: there is no key, or a key is corrupt or private.
     """
     text = read_text(text, "read the SSH key")
     if "PRIVATE KEY-----" in text or "PuTTY-User-Key-File" in text or "SSH PRIVATE KEY" in text:
         raise _refused(
-            "it is a PRIVATE key, which must never leave its owner's computer",
-            f"{EXAMPLE}; make a new pair if others may have seen this one",
+            "this is a PRIVATE key, which must never leave its owner's computer",
+            f"{EXAMPLE}; generate a new key pair if the private key may have been exposed",
         )
     text = re.sub(
         r"-{4} ?BEGIN SSH2 PUBLIC KEY ?-{4}\n(.*?)-{4} ?END SSH2 PUBLIC KEY ?-{4}",
@@ -38,7 +38,7 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
     )
     if "BEGIN " in text and "PUBLIC KEY-----" in text:
         raise _refused(
-            "it is a public key in a form that OpenSSH does not read",
+            "the public key is not in OpenSSH format",
             "convert it: ssh-keygen -i -m PKCS8 -f FILE",
         )
     keys: list[str] = []
@@ -49,8 +49,8 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
             continue
         found = LINE.fullmatch(line)
         if found is None:
-            raise _refused(f"a line of it is no public key: {line[:20]}…", EXAMPLE)
-        # A terminal's window breaks long lines, and who copies them gets several.
+            raise _refused(f"a line is not a public key: {line[:20]}…", EXAMPLE)
+        # A key copied from a terminal may be wrapped over several lines.
         while not _is_whole(found) and not found["comment"] and lines and lines[0]:
             longer = LINE.fullmatch(line + lines[0])
             if longer is None or LINE.fullmatch(lines[0]):
@@ -60,12 +60,12 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
         if line not in keys:
             keys.append(line)
     if not keys:
-        raise _refused("there is none in it", EXAMPLE)
+        raise _refused("no public key found", EXAMPLE)
     return tuple(keys)
 
 
 def _exported(body: str) -> str:
-    """The line of a key in the form of RFC 4716, which PuTTY and others save."""
+    """Convert an RFC 4716 public key, as PuTTY saves it, to an OpenSSH line."""
     body = re.sub(r"\\\n", "", body)
     comment = re.search(r'^Comment: *"?(.*?)"?$', body, re.M)
     data = re.sub(r"^[A-Za-z0-9-]+:.*$|\s", "", body, flags=re.M)
@@ -75,7 +75,7 @@ def _exported(body: str) -> str:
 
 
 def _fields(key: str) -> list[bytes]:
-    """The fields of the key; nothing where its end is missing."""
+    """Split a base64 SSH key into its fields; return [] if it is invalid or truncated."""
     try:
         data = base64.b64decode(key, validate=True)
     except binascii.Error:
@@ -100,15 +100,11 @@ def _check(found: re.Match[str]) -> None:
     kind = found["kind"]
     fields = _fields(found["key"])
     if not fields or fields[0] != kind.encode():
-        raise _refused(
-            f"the {kind} key in it is damaged or cut off", "copy it again, the whole line"
-        )
+        raise _refused(f"the {kind} key is corrupt or truncated", "copy the whole line again")
     if "-cert-" in kind:
-        raise _refused("it is a certificate, not a key", EXAMPLE)
+        raise _refused("this is a certificate, not a public key", EXAMPLE)
     if kind == "ssh-dss":
-        raise _refused(
-            "it is a DSA key, which OpenSSH takes no more", "make another: ssh-keygen -t ed25519"
-        )
+        raise _refused("OpenSSH no longer accepts DSA keys", "run `ssh-keygen -t ed25519`")
 
 
 def _refused(why: str, remedy: str) -> VmInvalidError:

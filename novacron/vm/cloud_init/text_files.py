@@ -1,4 +1,4 @@
-"""Text that people paste or save with whatever editor they have."""
+"""Decoding of text that users paste or save with any editor."""
 
 from __future__ import annotations
 
@@ -7,12 +7,11 @@ from novacron.vm.errors import VmInvalidError
 
 
 def read_text(data: bytes | str, what: str) -> str:
-    """*data* without byte order mark, with plain line ends, from UTF-8 or Windows' UTF-16.
+    """Decode UTF-8 or UTF-16 text, strip the byte order mark and normalise line endings.
 
-    *what* is done with it, as in "use the user data".
+    *what* names the action for errors, as in "use the user data".
 
-    Raises:
-      VmInvalidError: it is in another encoding, or no text.
+    Raises VmInvalidError: *data* is binary or in another encoding.
     """
     if isinstance(data, str):
         text = data
@@ -22,12 +21,12 @@ def read_text(data: bytes | str, what: str) -> str:
         except UnicodeDecodeError:
             raise VmInvalidError(
                 f"cannot {what}",
-                why="it is neither UTF-8 nor UTF-16",
+                why="the text is neither UTF-8 nor UTF-16",
                 remedy="save it as UTF-8",
             ) from None
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     if "\0" in text:
         raise VmInvalidError(
-            f"cannot {what}", why="it is no text", remedy="give a text file, saved as UTF-8"
+            f"cannot {what}", why="the data is binary", remedy="pass a UTF-8 text file"
         )
     return text

@@ -19,7 +19,7 @@ IDE_CHANNELS = range(2)
 
 
 def cdrom_disk(iso: Image) -> Disk:
-    """A new drive that holds *iso*."""
+    """Return a new CD-ROM drive that holds *iso*."""
     drive = Disk(name="cdrom", kind="cdrom", file="", size_bytes=0, slot=IDE_CHANNELS[1])
     return with_iso(drive, iso)
 
@@ -30,7 +30,7 @@ def with_iso(drive: Disk, iso: Image) -> Disk:
 
 
 def emptied(drive: Disk, vm_pool: str) -> Disk:
-    """*drive* without its ISO, and so without a tie to the ISO's pool."""
+    """Return *drive* with its ISO ejected, and so independent of the ISO's pool."""
     return drive.model_copy(
         update={"pool": vm_pool, "file": "", "size_bytes": 0, "image": None, "ejected": True}
     )
@@ -56,7 +56,7 @@ class Cdrom(Drive):
     def migration_blocker(self, known_images: Container[str]) -> str:
         if self.disk.ejected or self.disk.image in known_images:
             return ""
-        return "this node has no image for the ISO in its drive"
+        return "the ISO in the VM's CD-ROM drive is not an image on this node"
 
     def required_images(self) -> Collection[str]:
         return [self.disk.image] if self.disk.image else []

@@ -50,17 +50,17 @@ class Device(ABC):
     """One device of a VM. The defaults describe a device that needs nothing from its host."""
 
     def validate(self) -> None:  # noqa: B027
-        """Raises VmInvalidError: no host could run this device. Pure."""
+        """Raise VmInvalidError if no host could run this device. Pure."""
 
     def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
-        """Raises VmError: this host lacks something that the device needs."""
+        """Raise VmError if this host lacks something that the device needs."""
 
     def pci_slots(self) -> Sequence[int]:
-        """The slots that it occupies on the root bus."""
+        """Return the slots that the device occupies on the root PCI bus."""
         return ()
 
     def machine_properties(self) -> Sequence[str]:
-        """Additions to QEMU's ``-machine`` option."""
+        """Return the device's additions to QEMU's ``-machine`` option."""
         return ()
 
     @abstractmethod
@@ -70,40 +70,40 @@ class Device(ABC):
         """Its part of the command line. It draws one number from *descriptors* if
         :meth:`open_descriptor` opens one.
 
-        Saved memory and live migration need the same guest-visible devices, so what a released
-        version produced for a spec must not change.
+        Take one number from *descriptors* if :meth:`open_descriptor` opens one. Saved memory and
+        migration need identical devices, so a released version's output must never change.
         """
 
     async def open_descriptor(self, bridges: Bridges) -> int | None:
-        """Open what the confined QEMU cannot open itself. The caller closes it."""
+        """Open a file descriptor that the sandboxed QEMU cannot open. The caller closes it."""
         return None
 
     def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
         return Sandbox()
 
     def required_images(self) -> Collection[str]:
-        """Ids of the images that QEMU opens as they are, and that must travel with the VM."""
+        """Return the ids of the images that QEMU opens directly, which must migrate with the VM."""
         return ()
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
         return ()
 
     def migration_blocker(self, known_images: Container[str]) -> str:
-        """Why another node could not be given this device; empty if it can."""
+        """Return why this device prevents migration, or an empty string."""
         return ""
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:  # noqa: B027
-        """Create or replace the files that follow from the spec alone, except in *skip_pools*."""
+        """Create or replace the files derived from the spec alone, except in *skip_pools*."""
 
 
 def check_form(what: str, value: str, pattern: str) -> None:
-    """Raises VmInvalidError unless *value* matches. A comma in a value would add an option to QEMU's."""
+    """Raise VmInvalidError unless *value* matches; a comma would inject a QEMU option."""
     if not re.fullmatch(pattern, value):
         raise VmInvalidError(f"{value[:60]!r} is not a valid {what}", remedy=f"correct the {what}")
 
 
 def with_failover_options(vm: Vm, node: dict[str, Any]) -> dict[str, Any]:
-    """The writable block *node* as a VM needs it that another host may start at any time."""
+    """Add the cache and locking options that fail-over needs to a writable block node."""
     if vm.on_node_loss == "restart":
         # A fenced host would still write out its page cache.
         node["cache"] = {"direct": True}

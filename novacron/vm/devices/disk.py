@@ -22,7 +22,7 @@ class VirtioDisk(VirtioDrive):
         pci.check_slot(f"the disk {self.disk.name}", self.disk.slot, pci.DISK_SLOTS)
 
     def removal_blocker(self) -> str:
-        return "the VM boots from it" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
+        return "the VM boots from this disk" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
 
     def copied_to(self, vm_id: str, pool: str) -> Disk:
         return self.disk.model_copy(update={"pool": pool, "file": new_name(vm_id, self.disk.name)})

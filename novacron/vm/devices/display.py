@@ -1,4 +1,4 @@
-"""A graphics card served over VNC, and a tablet, which keeps the guest's pointer under the viewer's."""
+"""A VGA adapter served over VNC, and a USB tablet for absolute pointer positions."""
 
 from __future__ import annotations
 

@@ -29,19 +29,19 @@ class Drive(Device):
         check_form("disk name", self.disk.name, r"[A-Za-z0-9][A-Za-z0-9-]{0,30}")
 
     def removal_blocker(self) -> str:
-        """Why the VM cannot do without it; empty if it can."""
+        """Return why the drive cannot be removed from the VM, or an empty string."""
         return ""
 
     @abstractmethod
     def copied_to(self, vm_id: str, pool: str) -> Disk | None:
-        """This drive in a new VM that keeps its files in *pool*; None if a copy leaves it out."""
+        """Return this drive's spec for a copy of the VM in *pool*; None if copies omit it."""
 
     @abstractmethod
     def frontend(self) -> dict[str, Any]:
-        """The arguments of ``-device`` and ``device_add``."""
+        """Return the arguments of ``-device`` and ``device_add``."""
 
     def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
-        """The arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
+        """Return the arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
         volume = driver_for(pools, self.disk.pool).blockdev(self.disk.file, self.disk.format)
         own = {"node-name": self.node_name, "read-only": not self.writable}
         return {"driver": volume["driver"]} | own | volume

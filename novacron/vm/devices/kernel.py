@@ -24,8 +24,8 @@ class DirectKernel(Device):
             options.append((option, str(context.pools.get(image.pool).place(image_file(image)))))
         append = self._append
         if context.accelerator == "tcg":
-            # On a busy host the interrupts of an emulated timer come late, and Linux, which counts
-            # them at its start, panics. Under KVM it leaves the check out by itself.
+            # On a busy host emulated timer interrupts arrive late, and Linux's timer check at boot
+            # panics. Under KVM, Linux skips the check by itself.
             append = f"{append} no_timer_check".strip()
         return [*options, ("append", append)] if append else options
 

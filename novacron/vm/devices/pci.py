@@ -22,12 +22,12 @@ USB_SLOT = 29
 
 
 def address(slot: int) -> str:
-    """The properties of ``-device`` that put it in *slot*."""
+    """Return the ``-device`` properties that place a device in PCI *slot*."""
     return f"bus=pci.0,addr={slot:#x}"
 
 
 def free_disk_slot(hardware: Hardware) -> int:
-    """The lowest slot for another disk. Raises VmConflictError: there is none."""
+    """Return the lowest free PCI slot for a disk. Raises VmConflictError if all are taken."""
     taken = {disk.slot for disk in hardware.disks}
     for slot in DISK_SLOTS:
         if slot not in taken:
@@ -35,12 +35,12 @@ def free_disk_slot(hardware: Hardware) -> int:
     raise VmConflictError(
         "cannot add another disk",
         why=f"a VM has PCI slots for {len(DISK_SLOTS)} disks",
-        remedy="enlarge one with `novacron vm disk resize`",
+        remedy="enlarge an existing disk with `novacron vm disk resize`",
     )
 
 
 def check_slot(device: str, slot: int, allowed: range) -> None:
-    """Raises VmInvalidError: *slot* belongs to another type of device."""
+    """Raise VmInvalidError if *slot* is reserved for another type of device."""
     if slot not in allowed:
         raise VmInvalidError(
             f"{device} cannot have slot {slot}", remedy=f"use {allowed[0]} to {allowed[-1]}"
@@ -48,9 +48,9 @@ def check_slot(device: str, slot: int, allowed: range) -> None:
 
 
 def check_distinct(slots: Iterable[int]) -> None:
-    """Raises VmInvalidError: two devices have one address."""
+    """Raise VmInvalidError if two devices share a PCI slot."""
     for slot, count in Counter(slots).items():
         if count > 1:
             raise VmInvalidError(
-                f"{count} devices have PCI slot {slot}", remedy="give each a slot of its own"
+                f"{count} devices have PCI slot {slot}", remedy="give each device its own slot"
             )

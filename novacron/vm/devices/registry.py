@@ -26,7 +26,7 @@ _DRIVES: Mapping[str, type[Drive]] = {"disk": VirtioDisk, "cdrom": Cdrom, "seed"
 
 
 def devices_of(hardware: Hardware) -> Iterator[Device]:
-    """In the order of QEMU's command line, on which saved memory depends: a new type goes last."""
+    """Yield the VM's devices in command-line order. Saved memory depends on it: add types last."""
     yield Onboard()
     if hardware.firmware == "uefi":
         yield Uefi()
@@ -43,7 +43,7 @@ def drive_of(disk: Disk) -> Drive:
 
 
 def writable_disks(hardware: Hardware) -> list[Disk]:
-    """The disks that hold the guest's data, as opposed to ISOs and the cloud-init seed."""
+    """Return the disks that hold guest data, as opposed to ISOs and the cloud-init seed."""
     return [disk for disk in hardware.disks if drive_of(disk).writable]
 
 
@@ -52,13 +52,12 @@ def cdroms(hardware: Hardware) -> list[Disk]:
 
 
 def required_images(hardware: Hardware) -> set[str]:
-    """Ids of the ISOs, kernel and initrd. A disk's base image is not among them: a disk can be copied
-    without it."""
+    """Return the image ids of the VM's ISOs, kernel and initrd, but not of disks' base images."""
     return {id for device in devices_of(hardware) for id in device.required_images()}
 
 
 def with_image(vm: Vm, replaced_id: str, image: Image) -> Vm:
-    """*vm* with *image* wherever it required the image *replaced_id*."""
+    """Return *vm* with *image* in place of the required image *replaced_id*."""
     changes: dict[str, object] = {
         part: image.id for part in ("kernel", "initrd") if getattr(vm, part) == replaced_id
     }
@@ -79,7 +78,7 @@ def migration_blockers(hardware: Hardware, known_images: Container[str]) -> list
 
 
 def validate_devices(hardware: Hardware) -> None:
-    """Raises VmInvalidError: no host could run *hardware*. Pure."""
+    """Raise VmInvalidError if no host could run *hardware*. Pure."""
     check_form("machine type", hardware.machine_type, r"[A-Za-z0-9.-]*")
     check_form("CPU model", hardware.cpu_model, r"[A-Za-z0-9.,+=_-]*")
     devices = list(devices_of(hardware))
@@ -88,11 +87,13 @@ def validate_devices(hardware: Hardware) -> None:
     pci.check_distinct(slot for device in devices for slot in device.pci_slots())
     for name, count in Counter(disk.name for disk in hardware.disks).items():
         if count > 1:
-            raise VmInvalidError(f"{count} disks are named {name}", remedy="rename one")
+            raise VmInvalidError(
+                f"{count} disks are named {name}", remedy="give each disk a unique name"
+            )
 
 
 def check_host(vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
-    """Raises VmError: this host lacks something that a device of *vm* needs."""
+    """Raise VmError if this host lacks something that a device of *vm* needs."""
     for device in devices_of(vm):
         device.check_host(vm, allowed_bridges)
 
@@ -113,7 +114,7 @@ def device_options(vm: Vm, context: LaunchContext) -> DeviceOptions:
 
 
 def sandbox(vm: Vm, context: LaunchContext) -> Sandbox:
-    """The directories that the QEMU of *vm* may use. Other VMs' disks are not among them."""
+    """Return the directories that the VM's QEMU may access, which exclude other VMs' disks."""
     parts = [device.sandbox(vm, context) for device in devices_of(vm)]
     # The VM's own directory holds its seed and state files, and disks that are added while it runs.
     home = context.pools.get(vm.pool).machines / vm.id

@@ -31,7 +31,7 @@ class CloudInitSeed(VirtioDrive):
         pci.check_slot("the cloud-init seed", self.disk.slot, allowed)
 
     def removal_blocker(self) -> str:
-        return "cloud-init reads the guest's host name and SSH keys from it"
+        return "cloud-init reads the guest's host name and SSH keys from this disk"
 
     def copied_to(self, vm_id: str, pool: str) -> Disk:
         return seed_disk(vm_id, pool)

@@ -26,14 +26,13 @@ MAX_READS = 10
 
 
 def snapshot_copies(vm: Vm, snapshot_id: str) -> dict[str, str]:
-    """Where the snapshot with this id keeps its copies. Pure."""
+    """Return the paths of a snapshot's copies of the VM's state files. Pure."""
     directory = volumes.directory_of(vm.id)
     return {file.name: f"{directory}/{snapshot_id}.{file.name}" for file in state_files(vm)}
 
 
 def as_saved(vm: Vm, copies: Mapping[str, str]) -> list[StateFile]:
-    """The state files of *vm* as *copies* holds them. Old snapshots have no copies: the current files
-    stand in for them."""
+    """Return the VM's state files, pointing at *copies* where one exists (old snapshots have none)."""
     return [file._replace(file=copies.get(file.name, file.file)) for file in state_files(vm)]
 
 
@@ -52,7 +51,7 @@ async def restore(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
 
 
 async def move_back(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
-    """Like :func:`restore`, but by renaming the copies: it needs no space, and can be repeated."""
+    """Restore the VM's state files by renaming the copies. Needs no space; idempotent."""
     pool = pools.get(vm.pool)
     await pools.check(pool)
     for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
@@ -60,18 +59,18 @@ async def move_back(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
 
 
 async def read_all(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> dict[str, bytes]:
-    """The content of each state file by its name; see :func:`as_saved`."""
+    """Return the content of each state file by name; see :func:`as_saved`."""
     return {file.name: await read(pools, file) for file in as_saved(vm, copies)}
 
 
 async def write_all(pools: Pools, vm: Vm, contents: Mapping[str, bytes]) -> None:
-    """Give the stopped *vm* the state that :func:`read_all` returned for another."""
+    """Write the state files of the stopped *vm* from a :func:`read_all` result."""
     for file in state_files(vm):
         await write(pools, file, contents[file.name])
 
 
 async def read(pools: Pools, file: StateFile) -> bytes:
-    """Raises VmNotFoundError, VmError."""
+    """Return the content of a state file. Raises VmNotFoundError, VmError."""
     path = pools.get(file.pool).place(file.file)
     try:
         return await trio.to_thread.run_sync(_read_stable, path)
@@ -90,13 +89,13 @@ async def write(pools: Pools, file: StateFile, content: bytes) -> None:
 
 
 def _read_stable(path: Path) -> bytes:
-    """Read until two reads agree: a running QEMU may be writing."""
+    """Read a file until two reads agree, because a running QEMU may be writing it."""
     content = path.read_bytes()
     for _ in range(MAX_READS):
         previous, content = content, path.read_bytes()
         if content == previous:
             return content
-    raise OSError(errno.EBUSY, "the guest keeps changing it")
+    raise OSError(errno.EBUSY, "the guest keeps modifying the file")
 
 
 def _rename(source: Path, target: Path) -> None:
