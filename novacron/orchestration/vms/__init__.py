@@ -1,5 +1,5 @@
-"""This node's machines and images.
+"""The VMs on this node.
 
-``service`` takes the requests, ``provisioner`` creates and deletes, ``power`` starts and stops (through
-:mod:`novacron.vm.hypervisor`), and ``agent`` keeps each machine in the state its operator wants.
+``service`` handles requests, ``provisioner`` creates and deletes, ``power`` starts and stops
+(through :mod:`novacron.vm.hypervisor`), and ``agent`` keeps each VM in its desired state.
 """

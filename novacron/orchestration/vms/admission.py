@@ -1,4 +1,4 @@
-"""Admission: the one place that decides whether a VM may be on this node, and may run here."""
+"""Admission control: decides whether a VM may be placed on this node and run here."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ log = logging.getLogger("novacron.vm")
 
 
 class Purpose(enum.Enum):
-    """Why a VM asks for admission. The value completes "cannot … NAME"."""
+    """The operation for which a VM is admitted. The value completes "cannot … NAME"."""
 
     CREATE = "create"
     EDIT = "change"
@@ -56,14 +56,14 @@ class Purpose(enum.Enum):
 
 
 _NEW = frozenset({Purpose.CREATE, Purpose.CLONE})
-"""The VM is made of what this node has."""
+"""Operations that build a VM from this node's images."""
 _ARRIVING = frozenset({Purpose.IMPORT, Purpose.MIGRATE, Purpose.FAIL_OVER})
-"""The VM exists, and brings its images along."""
+"""Operations that bring an existing VM here, along with its images."""
 _NAMING = _NEW | {Purpose.IMPORT, Purpose.EDIT}
-"""The VM may get a name. A duplicate name never keeps a VM from starting or moving."""
+"""Operations that may assign a name. A duplicate name never blocks a start or a migration."""
 
 Part = Literal["node", "processor", "memory", "disks", "network"]
-"""What a check is about, as a migration's dry run reports it."""
+"""The category of a check, as reported by a migration dry run."""
 
 
 class _Case(Record):
@@ -79,26 +79,27 @@ class _Case(Record):
 
     @property
     def joins(self) -> bool:
-        """Whether this node gets one VM more."""
+        """Whether the operation adds a VM to this node."""
         return self.purpose in _NEW | _ARRIVING
 
     def touches(self, aspect: Callable[[Vm], object]) -> bool:
-        """An edit answers only for what it changes: it may be the way out of another problem."""
+        """Return whether *aspect* changes: an edit is checked only for what it changes."""
         return self.before is None or aspect(self.before) != aspect(self.vm)
 
 
 class _Cordon(Stored):
     reason: str = ""
     until: float | None = None
-    """When it ends by itself, in seconds since the epoch."""
+    """Expiry time, in seconds since the epoch."""
 
 
 class Admission:
-    """Every operation that brings, changes or starts a VM calls :meth:`admit`: when it is submitted, and
-    again when its task runs.
+    """Checks every operation that adds, changes or starts a VM on this node.
+
+    Operations call :meth:`admit` when they are submitted, and again when their task runs.
 
     Args:
-      running: The VMs that hold memory and ports of this host now.
+      running: Returns the VMs that currently use memory and ports on this host.
     """
 
     def __init__(
@@ -128,10 +129,11 @@ class Admission:
         self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
 
     async def open(self) -> None:
+        """Load the node's cordon from the database."""
         cordons, unreadable = await load_records(self._records, "cordon", _Cordon, "cordon")
         if unreadable:
             # Only a cordoned node has this record.
-            cordons = [_Cordon(reason="the stored reason and end of the cordon cannot be read")]
+            cordons = [_Cordon(reason="the stored cordon record is unreadable")]
         self._kept_cordon = cordons[0] if cordons else None
 
     async def admit(
@@ -143,14 +145,14 @@ class Admission:
         saved_memory: bool = False,
         before: Vm | None = None,
     ) -> None:
-        """Check *vm* as it would be afterwards. Changes nothing.
+        """Check that this node can accept *vm* as the operation would leave it. Changes nothing.
 
         Args:
-          runs: Whether the operation starts it; a start always does.
-          saved_memory: Whether the guest continues from saved or migrated memory instead of booting.
-          before: For an edit, the VM as it is now.
+          runs: Whether the operation starts the VM; implied for a start.
+          saved_memory: Whether the guest resumes from saved or migrated memory instead of booting.
+          before: For an edit, the current VM.
 
-        Raises VmError: the first reason against it.
+        Raises VmError: the first check that fails.
         """
         case = _Case(vm, purpose, runs or purpose is Purpose.START, saved_memory, before)
         for _, check in self._checks():
@@ -159,7 +161,7 @@ class Admission:
     async def review(
         self, vm: Vm, purpose: Purpose, *, runs: bool = False, saved_memory: bool = False
     ) -> dict[Part, NovaCronError]:
-        """What :meth:`admit` would raise, for each part that has a reason against it."""
+        """Run all admission checks and return the first error in each category."""
         case = _Case(vm, purpose, runs or purpose is Purpose.START, saved_memory, None)
         refusals: dict[Part, NovaCronError] = {}
         for part, check in self._checks():
@@ -171,8 +173,10 @@ class Admission:
 
     @contextlib.contextmanager
     def reserving(self, vm: Vm) -> Iterator[None]:
-        """Count *vm* as running while its QEMU is launched, or starts at the same time would all get the
-        same room. Enter it right after :meth:`admit`, without an ``await`` between."""
+        """Reserve capacity for *vm* while QEMU launches, so concurrent starts cannot overcommit.
+
+        Enter right after :meth:`admit`, with no ``await`` in between.
+        """
         self._starting[vm.id] = vm
         try:
             yield
@@ -180,15 +184,15 @@ class Admission:
             del self._starting[vm.id]
 
     def check_host(self, vm: Vm) -> None:
-        """Raises VmError: this host could not run *vm* even if it were empty."""
+        """Raise VmError if this host could not run *vm* even with no other VMs."""
         check_receiver(vm, SPEC_VERSION, f"cannot run {vm.name}", "this node")
         check_host(vm, self._settings.bridges)
         self.check_size(vm)
 
     def check_new(self, name: str) -> None:
-        """What can be refused before a new VM's spec is known, such as ahead of an upload.
+        """Raise VmConflictError if the node is cordoned or the VM name is taken.
 
-        Raises VmConflictError: the node is cordoned, or the name is taken.
+        Needs no spec, so it can run before an upload.
         """
         self.check_cordon(name)
         self._inventory.check_name(name)
@@ -196,7 +200,7 @@ class Admission:
     # --- The checks ------------------------------------------------------------------------------
 
     def _checks(self) -> Sequence[tuple[Part, Callable[[_Case], Awaitable[None]]]]:
-        # Capacity comes last: it changes the quickest, and the others may wait.
+        # Capacity comes last: it changes fastest, and the other checks may block.
         return (
             ("node", self._check_version),
             ("node", self._check_placement),
@@ -214,20 +218,20 @@ class Admission:
 
     async def _check_placement(self, case: _Case) -> None:
         vm = case.vm
-        # Only the holder of its replica can take a VM over.
+        # Only the node that holds the replica can take the VM over.
         last_resort = case.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
         if case.joins and not last_resort:
             self.check_cordon(vm.name)
         if case.purpose in _NAMING:
             await self.names.check(vm.name, vm.id)
-        # A VM that exists goes where there is a place: a drain or a backup may have no other.
+        # Anti-affinity binds only new VMs: a drain or a backup restore may have no other node.
         if case.purpose in _NEW:
             shunned = [other for name in vm.away_from for other in self._inventory.named(name)]
             for other in (*shunned, *self._inventory.related.values()):
                 if other.id != vm.id and (other.name in vm.away_from or vm.name in other.away_from):
                     raise VmConflictError(
-                        f"cannot put {vm.name} on this node",
-                        why=f"{other.name} is here, and the two keep away from each other",
+                        f"cannot place {vm.name} on this node",
+                        why=f"an anti-affinity rule separates {vm.name} from {other.name}, which is on this node",
                         remedy="choose another node with --on, or change --away-from",
                     )
 
@@ -237,14 +241,14 @@ class Admission:
             return
         needed = {"kernel": vm.kernel, "initrd": vm.initrd}
         if case.purpose is Purpose.CREATE:
-            # Later the backing file is enough: after a fail-over its record is another node's.
+            # Afterwards the backing file suffices: after a fail-over another node has its record.
             needed |= {f"disk {disk.name}": disk.image for disk in vm.disks}
         for use, image in needed.items():
             if image is not None and image not in self._inventory.images:
                 raise VmNotFoundError(
                     case.what,
-                    why=f"the image of its {use} was deleted",
-                    remedy="import the image again and create the VM anew; see `novacron image list`",
+                    why=f"the image for the VM's {use} was deleted",
+                    remedy="import the image again and recreate the VM; see `novacron image list`",
                 )
 
     async def _check_survival(self, case: _Case) -> None:
@@ -253,13 +257,13 @@ class Admission:
             if why := obstacle(vm, {}, pools):
                 raise VmUnavailableError(f"{vm.name} cannot run here", why=why)
         elif case.purpose in _NEW or case.purpose is Purpose.EDIT:
-            # Elsewhere a VM that loses its fail-over is shown as exposed, and keeps running.
+            # In other operations a VM that loses fail-over is shown as exposed and keeps running.
             policy_changes = case.touches(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
             if policy_changes or _pools_of(vm) - _pools_of(case.before):
                 check_survives(vm, self._inventory.images, pools)
 
     async def _check_pools(self, case: _Case) -> None:
-        # A VM whose files are in a pool already must start even when that is full.
+        # A VM whose files are already in a pool must start even if the pool is full.
         writes = case.joins and case.purpose is not Purpose.FAIL_OVER
         for name in sorted(_pools_of(case.vm) - _pools_of(case.before)):
             pool = self._pools.get(name)
@@ -278,20 +282,17 @@ class Admission:
             seed_files(vm)
 
     async def _check_saved_memory(self, case: _Case) -> None:
-        """Saved memory fits only its machine type and CPU model. A guest that boots can get others."""
+        """Check that this host supports the machine type and CPU model of the saved memory."""
         if not case.saved_memory:
             return
         vm, facts = case.vm, await self._hypervisor.facts()
         if case.purpose is not Purpose.RESTORE:
             # A migration compares the CPUs of both hosts itself, feature by feature.
-            what = f"{vm.name} cannot migrate here live"
+            what = f"cannot live-migrate {vm.name} to this node"
             check_machine_type(facts.qemu, vm, what, "migrate it with --offline")
             return
         what = f"cannot restore the memory of {vm.name}"
-        remedy = (
-            "migrate the VM to a node whose QEMU has it, or boot a copy of the snapshot's disks: "
-            f"novacron vm clone {vm.name} NEW --snapshot SNAPSHOT --start"
-        )
+        remedy = f"migrate the VM to a node whose QEMU supports it, or boot a clone of the snapshot: novacron vm clone {vm.name} NEW --snapshot SNAPSHOT --start"
         check_machine_type(facts.qemu, vm, what, remedy)
         current = self._inventory.machines.get(vm.id)
         known_to_work = current in self._running() and not (current and current.restart_needed)
@@ -304,9 +305,9 @@ class Admission:
                 facts.qemu, facts.accelerator.name, vm.machine_type, vm.cpu_model
             )
         except CpuProbeError as exc:
-            log.warning("the CPU model is not checked: %s", exc, extra={"vm": vm.name})
+            log.warning("cannot check the CPU model: %s", exc, extra={"vm": vm.name})
         except VmInvalidError as exc:
-            why = f"QEMU {facts.qemu.text} refuses its CPU model {vm.cpu_model}: {exc.why}"
+            why = f"QEMU {facts.qemu.text} rejects the CPU model {vm.cpu_model}: {exc.why}"
             raise VmUnavailableError(what, why=why, remedy=remedy) from exc
 
     async def _check_network(self, case: _Case) -> None:
@@ -318,10 +319,8 @@ class Admission:
                 if nic.publish and nic.kind != "user":
                     raise VmInvalidError(
                         f"cannot publish ports for {vm.name}",
-                        why=f"its NIC is on the bridge {nic.bridge}, where the guest has an address "
-                        "of its own and the host forwards nothing",
-                        remedy="leave out --publish and connect to the guest's address, or leave out "
-                        "--bridge",
+                        why=f"the NIC is on bridge {nic.bridge}, where the guest has its own address and the host forwards no ports",
+                        remedy="omit --publish and connect to the guest's address, or omit --bridge",
                     )
         if case.runs or case.purpose is Purpose.EDIT:
             running = self._running()
@@ -338,7 +337,7 @@ class Admission:
 
     @property
     def _cordon(self) -> _Cordon | None:
-        """The one that holds now."""
+        """The node's cordon, or None if there is none or it has expired."""
         kept = self._kept_cordon
         over = kept is not None and kept.until is not None and kept.until <= time.time()
         return None if over else kept
@@ -353,38 +352,37 @@ class Admission:
         self._kept_cordon = None
 
     def check_cordon(self, name: str) -> None:
-        """Raises VmConflictError: no new VM is to come here."""
+        """Raise VmConflictError if this node is cordoned and so accepts no new VMs."""
         if (cordon := self._cordon) is not None:
-            why = "it is cordoned"
+            why = "the node is cordoned"
             if cordon.until is not None:
                 why += time.strftime(" until %Y-%m-%d %H:%M %Z", time.localtime(cordon.until))
             raise VmConflictError(
-                f"cannot put {name} on this node",
+                f"cannot place {name} on this node",
                 why=f"{why}: {cordon.reason}" if cordon.reason else why,
-                remedy="choose another node, or `novacron node uncordon`",
+                remedy="choose another node, or run `novacron node uncordon`",
             )
 
     def check_size(self, machine: Vm) -> None:
-        """Raises VmCapacityError: this host could never run it."""
+        """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
         if machine.memory_bytes > self.memory_limit:
             raise VmCapacityError(
                 f"{machine.name} is too large for this host",
-                why=f"it wants {readable(machine.memory_bytes)} of memory, and VMs may have "
-                f"{readable(self.memory_limit)} of the {readable(self.memory_bytes)} here",
-                remedy="give it less with --memory",
+                why=f"the VM needs {readable(machine.memory_bytes)} of memory; the limit for VMs is {readable(self.memory_limit)} of {readable(self.memory_bytes)}",
+                remedy="reduce the VM's memory with --memory",
                 key="vm.memory_overcommit",
             )
         if machine.cpus > self.cpu_limit:
             raise VmCapacityError(
                 f"{machine.name} is too large for this host",
-                why=f"it wants {machine.cpus} vCPUs, and VMs may have {self.cpu_limit} here",
-                remedy="give it fewer with --cpus",
+                why=f"the VM needs {machine.cpus} vCPUs; the limit for VMs is {self.cpu_limit}",
+                remedy="reduce the VM's vCPUs with --cpus",
                 key="vm.cpu_overcommit",
             )
 
     @contextlib.contextmanager
     def lending(self, memory_bytes: int) -> Iterator[None]:
-        """Within it a migration keeps pages in so much memory, which no VM can have."""
+        """Reserve host memory for a migration's page cache, so that no VM is given it."""
         self._lent_bytes += memory_bytes
         try:
             yield
@@ -392,34 +390,37 @@ class Admission:
             self._lent_bytes -= memory_bytes
 
     def _committed(self, running: Iterable[Vm]) -> int:
-        """A full host lends from its reserve: that does not put it over its limit."""
+        """Return the memory committed to VMs and migrations.
+
+        On a full host, migrations use the host's reserve and do not push it over the limit.
+        """
         machines = sum(machine.memory_bytes for machine in running)
         return max(machines, min(machines + self._lent_bytes, self.memory_limit))
 
     def check_room(self, machine: Vm, running: Iterable[Vm]) -> None:
-        """Raises VmCapacityError: not beside those that run."""
+        """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
         self.check_size(machine)
         others = [other for other in running if other.id != machine.id]
         memory = self._committed(others)
         if memory + machine.memory_bytes > self.memory_limit:
             raise VmCapacityError(
-                f"there is too little memory for {machine.name}",
-                why=f"it wants {readable(machine.memory_bytes)}, and {readable(self.memory_limit - memory)} "
-                f"of {readable(self.memory_limit)} are left beside {len(others)} running VMs"
+                f"not enough memory for {machine.name}",
+                why=f"the VM needs {readable(machine.memory_bytes)}, but only {readable(self.memory_limit - memory)} of {readable(self.memory_limit)} is free after {len(others)} running VMs"
                 + (f" and {readable(self._lent_bytes)} for migrations" if self._lent_bytes else ""),
-                remedy="stop one, give it less with --memory, or raise the overcommit",
+                remedy="stop a VM, reduce --memory, or raise the overcommit ratio",
                 key="vm.memory_overcommit",
             )
         cpus = sum(other.cpus for other in others)
         if cpus + machine.cpus > self.cpu_limit:
             raise VmCapacityError(
-                f"there are too few vCPUs for {machine.name}",
-                why=f"it wants {machine.cpus}, and {self.cpu_limit - cpus} of {self.cpu_limit} are left",
-                remedy="stop a VM, or raise the overcommit",
+                f"not enough vCPUs for {machine.name}",
+                why=f"the VM needs {machine.cpus}, but only {self.cpu_limit - cpus} of {self.cpu_limit} are free",
+                remedy="stop a VM, or raise the overcommit ratio",
                 key="vm.cpu_overcommit",
             )
 
     def view(self, running: Sequence[Vm]) -> JsonObject:
+        """Return the node's cordon state and capacity as JSON."""
         cordon = self._cordon
         return {
             "cordoned": cordon is not None,

@@ -1,4 +1,4 @@
-"""The agent: holds this node's machines to what their operators want, from READY on."""
+"""The VM agent: keeps this node's VMs in their desired state once the node is READY."""
 
 from __future__ import annotations
 
@@ -29,16 +29,14 @@ from novacron.vm.storage.pools import Pools, pools_of
 log = logging.getLogger("novacron.agent")
 
 LOOK = 2.0
-"""Seconds between two looks at machines that wait for space."""
 ROOM = 64 * MIB
-"""Bytes that must be free before a VM that ran out of space resumes, or a twentieth of a small
-pool; doubled each time it does so again, so that a disk that stays nearly full does not make it stop
-and go."""
+"""Free space needed to resume a VM that ran out of space (5 % of a small pool). Doubles on each
+repeat, so that a nearly full pool does not make the VM flap."""
 MOST_DOUBLINGS = 6
 TRIM_INTERVAL_SECONDS = 10.0
 
 WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
-"""The tasks that run on a VM although one of its pools is absent."""
+"""Task kinds that run even if one of the VM's pools is unavailable."""
 
 
 class Agent:
@@ -61,11 +59,11 @@ class Agent:
         self._fence = fence
         self._autostart = Autostart(inventory, hypervisor, power, tasks, records, settings, fence)
         self._full: dict[str, tuple[float, int]] = {}
-        """Machine id to when it last ran out of space, and how often it has."""
+        """By VM id: when the VM last ran out of space, and how many times."""
 
     async def run(self, nursery: trio.Nursery, before_task: BeforeTask) -> None:
-        """Start what is to run, then keep looking after it."""
-        # Before tasks run: an interrupted one may want a VM that is about to be started.
+        """Start the task queue, autostart and the background loops that maintain running VMs."""
+        # Plan before tasks run: an interrupted task may need a VM that is about to be started.
         missing = await self._autostart.plan()
         await self._tasks.run(nursery, partial(self._before_task, before_task), self._confirm_owner)
         nursery.start_soon(self._autostart.start_all, missing)
@@ -73,13 +71,13 @@ class Agent:
         nursery.start_soon(self._trim_logs)
 
     async def _before_task(self, then: BeforeTask, task: Task) -> None:
-        """Keep *task* behind what works on its VM without holding it in the queue."""
+        """Delay *task* until overtaking tasks and automatic starts of its VMs have finished."""
         if task.overtakes:
             return
         for id in task.holds:
             for earlier in takewhile(lambda one: one.id != task.id, self._tasks.active(id)):
                 if earlier.overtakes:
-                    with contextlib.suppress(KeyError):  # ended and forgotten meanwhile
+                    with contextlib.suppress(KeyError):  # already ended and pruned
                         await self._tasks.ended(earlier.id)
             await self._power.wait_automatic_start(id)
             if (vm := self._inventory.machines.get(id)) and task.kind not in WITHOUT_POOL:
@@ -94,14 +92,14 @@ class Agent:
     # --- Full disks ------------------------------------------------------------------------------
 
     async def _give_space_back(self) -> None:
-        """Resume the VMs that a full pool paused, once it has space."""
+        """Resume VMs that were paused by a full pool once it has free space."""
         while True:
             await trio.sleep(LOOK)
             for id, guest in list(self._power.guests.items()):
                 if guest.full is None:
                     continue
                 machine = self._inventory.machines.get(id)
-                # One that is being handed over may be running on the other node.
+                # A VM in migration hand-over may already be running on the destination.
                 if machine is not None and not (machine.move and machine.move.state == "leaving"):
                     with contained("resume a VM that ran out of space", machine.name):
                         await self._try_again(machine, guest)
@@ -116,7 +114,7 @@ class Agent:
             times = min(times + 1, MOST_DOUBLINGS)
             self._full[machine.id] = guest.full_since, times
             log.warning(
-                "VM paused: no space left for its disk %s in the pool %s",
+                "VM paused: no space left for disk %s in pool %s",
                 name,
                 disk.pool,
                 extra={"vm": machine.name},
@@ -128,12 +126,14 @@ class Agent:
         if free >= min(ROOM, size // 20) * 2 ** (times - 1):
             with contextlib.suppress(VmError):
                 await guest.resume()
-                log.info("VM resumed: its pool has space again", extra={"vm": machine.name})
+                log.info(
+                    "VM resumed: the storage pool has free space again", extra={"vm": machine.name}
+                )
 
     # --- Consoles --------------------------------------------------------------------------------
 
     async def _trim_logs(self) -> None:
-        """A guest decides how much its console and its QEMU print."""
+        """Periodically trim console and QEMU logs, which a guest can grow without limit."""
         while True:
             await trio.sleep(TRIM_INTERVAL_SECONDS)
             for id in list(self._power.guests):

@@ -33,12 +33,15 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 class _HostBoot(Stored):
     id: str
     pending: tuple[str, ...] = ()
-    """VMs that are still to be started in this boot. The node may restart while they wait for a pool."""
+    """VMs not yet started in this host boot. The node may restart while they wait for a pool."""
 
 
 class Autostart:
-    """After a reboot of the host, each VM's ``autostart`` decides. After a restart of the node alone, a VM
-    that ended meanwhile is treated by its ``restart``, as if the node had seen it end."""
+    """Starts VMs when the node starts.
+
+    After a host reboot, each VM's ``autostart`` decides. After a restart of only the node, a VM
+    that exited meanwhile follows its ``restart`` policy.
+    """
 
     def __init__(
         self,
@@ -60,10 +63,10 @@ class Autostart:
         self._boot_id = ""
         self._pending: set[str] = set()
         self._always: set[str] = set()
-        """Those of the pending VMs that start although they were stopped."""
+        """The pending VMs that start even though they were stopped."""
 
     async def plan(self) -> Sequence[Vm]:
-        """The VMs to start. To be called before tasks run."""
+        """Return the VMs to start with the node. Call before tasks run."""
         self._boot_id = (await trio.to_thread.run_sync(_BOOT_ID.read_text)).strip()
         boots, _ = await load_records(self._records, "host_boot", _HostBoot, "boot")
         rebooted = not boots or boots[0].id != self._boot_id
@@ -94,23 +97,23 @@ class Autostart:
 
     async def _save_pending(self) -> None:
         boot = _HostBoot(id=self._boot_id, pending=tuple(sorted(self._pending)))
-        with contained("record which VMs are still to be started"):
+        with contained("save the list of VMs pending autostart"):
             await self._records.apply(Put("host_boot", "host", None, boot.model_dump_json()))
 
     async def start_all(self, vms: Sequence[Vm]) -> None:
-        """Each once those in its ``after`` are ready, a few at a time."""
+        """Start *vms* a few at a time, each once its ``after`` dependencies are ready."""
         if not vms:
             return
-        log.info("starting %d virtual machines", len(vms))
+        log.info("starting %d VMs", len(vms))
         ready = {vm.id: trio.Event() for vm in vms}
         slots = trio.CapacityLimiter(self._settings.parallel_starts)
 
         async def start(vm: Vm) -> None:
-            with contained("start a VM with the node", vm.name):
+            with contained("autostart a VM", vm.name):
                 await self._start(vm, ready, slots)
             self._pending.discard(vm.id)
             await self._save_pending()
-            with contained("tell whether a VM is ready", vm.name):
+            with contained("check whether a VM is ready", vm.name):
                 await self._until_ready(vm)
             ready[vm.id].set()
 
@@ -123,18 +126,18 @@ class Autostart:
     ) -> None:
         await self._fence.wait_settled(vm.id)
         if vm.id in self._always and vm.wanted != "running" and not self._tasks.busy(vm.id):
-            # Before any wait, so that `vm stop` can call the start off.
+            # Before any wait, so that `vm stop` can cancel the start.
             await self._inventory.update(vm.id, wanted="running")
         await self._wait_for_dependencies(vm, ready)
         try:
             await self._power.start_when_possible(vm.id, slots)
         except NovaCronError as exc:
-            self._power.last_exit[vm.id] = f"it was not started with the node: {exc}"
+            self._power.last_exit[vm.id] = f"autostart failed: {exc}"
             self._power.retry_start(vm.id)
             raise
 
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:
-        """A cycle, or a VM that never gets ready, ends with the time-out: *vm* is started anyway."""
+        """Wait until the VMs in ``vm.after`` are ready; a timeout ends a cycle or a stuck wait."""
         others = [one for one in self._inventory.machines.values() if one.name in vm.after]
         with trio.move_on_after(self._settings.ready_timeout) as scope:
             for other in others:
@@ -142,7 +145,7 @@ class Autostart:
                     await ready[other.id].wait()
         if scope.cancelled_caught:
             log.warning(
-                "a VM is started although those before it are not ready after %g s",
+                "starting VM although its dependencies are not ready after %g s",
                 self._settings.ready_timeout,
                 extra={"vm": vm.name, "after": [other.name for other in others]},
             )

@@ -1,4 +1,4 @@
-"""From a request to create or edit a VM to the record that is stored."""
+"""Builds the stored VM record from a create or edit request."""
 
 from __future__ import annotations
 
@@ -22,10 +22,9 @@ from novacron.vm.storage.volumes import new_name
 
 
 def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
-    """The description of the machine that *wanted* asks for.
+    """Build the VM record for a create request.
 
-    Raises:
-      VmNotFoundError, VmInvalidError: it names what is not there, or what cannot be together.
+    Raises VmNotFoundError, VmInvalidError: an image or VM is unknown, or options conflict.
     """
     id = new_id()
     disks = []
@@ -36,19 +35,18 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
     initrd = inventory.image(wanted.initrd, ("boot",)) if wanted.initrd else None
     if kernel is None and (initrd is not None or wanted.append):
         raise VmInvalidError(
-            f"cannot make {wanted.name}",
-            why="an initrd or a kernel's command line means nothing without a kernel",
-            remedy="name one with --kernel",
+            f"cannot create {wanted.name}",
+            why="an initrd or a kernel command line requires a kernel",
+            remedy="specify a kernel with --kernel",
         )
     medium = inventory.image(wanted.iso, ("iso",)) if wanted.iso else None
     if medium is not None:
         disks.append(cdrom_disk(medium))
     if not disks and kernel is None:
         raise VmInvalidError(
-            f"cannot make {wanted.name}",
-            why="it has nothing to start from",
-            remedy="name an image with --image (`novacron image list`), a medium with --iso, or a "
-            "kernel with --kernel",
+            f"cannot create {wanted.name}",
+            why="no boot source was given",
+            remedy="specify an image with --image (`novacron image list`), an ISO with --iso, or a kernel with --kernel",
         )
     if image is not None or kernel is not None or wanted.ssh_keys or wanted.user_data:
         disks.append(seed_disk(id, wanted.pool))
@@ -81,7 +79,7 @@ def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
 
 
 def edited(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
-    """*vm* as *request* would leave it.
+    """Return a copy of *vm* with the changes in *request* applied.
 
     Raises VmNotFoundError, VmInvalidError: ``after`` names no VM of this node.
     """
@@ -93,14 +91,14 @@ def edited(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
         changes["nics"] = (vm.nics[0].model_copy(update={"publish": ports}), *vm.nics[1:])
     if request.eject:
         changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdroms(vm))
-    # A name that is given now means the VM that has it now.
+    # A name given in this request refers to the VM that currently has it.
     given = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in given}
     return inventory.with_current_names(vm.model_copy(update=changes))
 
 
 def needs_restart(before: Vm, after: Vm) -> bool:
-    """Whether a running VM takes some of an edit only when it restarts."""
+    """Return whether part of an edit takes effect only after the VM restarts."""
     return before.nics != after.nics or any(
         one.needs_restart(getattr(after, name))
         for name, one in SETTINGS.items()
@@ -109,7 +107,7 @@ def needs_restart(before: Vm, after: Vm) -> bool:
 
 
 def _given_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:
-    """The settings in *request*, as they are stored."""
+    """Return the VM settings given in *request*, in their stored form."""
     given = request.model_dump(include=set(SETTINGS), exclude_none=True)
     if "memory_bytes" in given:
         given["memory_bytes"] -= given["memory_bytes"] % MIB
@@ -119,7 +117,7 @@ def _given_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[st
 
 
 def new_mac() -> str:
-    """A random address in QEMU's range. It has only 24 random bits: among 1,000 VMs, two collide in 3 %."""
+    """Return a random MAC address in QEMU's range (24 bits: a 3 % collision risk at 1,000 VMs)."""
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 
@@ -127,9 +125,9 @@ def _root(wanted: CreateVm, id: str, image: Image | None) -> Disk:
     size = wanted.disk_bytes or (image.size_bytes if image else 0)
     if image is not None and size < image.size_bytes:
         raise VmInvalidError(
-            f"cannot make a disk of {readable(size)} for {wanted.name}",
-            why=f"the image {image.name} holds one of {readable(image.size_bytes)}",
-            remedy=f"give --disk {readable(image.size_bytes).replace(' ', '')} or more, or leave it out",
+            f"cannot create a {readable(size)} disk for {wanted.name}",
+            why=f"image {image.name} needs at least {readable(image.size_bytes)}",
+            remedy=f"use --disk {readable(image.size_bytes).replace(' ', '')} or more, or omit --disk",
         )
     return Disk(
         name="root",

@@ -1,4 +1,4 @@
-"""The state of a VM at one instant, which a clone or an export reads while the VM carries on."""
+"""A point-in-time capture of a VM, which a clone or export reads while the VM runs."""
 
 from __future__ import annotations
 
@@ -16,17 +16,20 @@ from novacron.vm.storage.pools import Pools
 
 class Capture(Record):
     vm: Vm
-    """Its disks name volumes that nothing writes to."""
+    """The VM, with disks that refer to volumes no longer written to."""
     state: Mapping[str, bytes]
     """The content of its state files, by name."""
     frozen: bool = False
-    """Whether its guest was running, and had frozen its file systems."""
+    """Whether the guest was running and had frozen its file systems."""
 
 
 async def capture(
     task: TaskContext, pools: Pools, layers: Layers, vm: Vm, guest: Guest | None
 ) -> Capture:
-    """Put an overlay on each disk of *vm*, which *task* holds. The next merge takes them off again."""
+    """Capture the current state of *vm* by adding an overlay to each disk.
+
+    *task* must hold the VM. The next merge removes the overlays.
+    """
     task.progress(f"creating overlays for the disks of {vm.name}")
     overlays = await layers.prepare(task, vm)
     if guest is None:

@@ -1,7 +1,7 @@
 """Clones of a VM as it is now, or as it was at a snapshot.
 
-A clone is backed by its original's image where both are in one pool, and by nothing of the original:
-either can be deleted.
+A clone shares the original's image if both are in the same pool, but none of the original's own
+volumes, so either VM can be deleted.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class CreateClone(TaskArguments):
     KIND = "vm.clone"
     original: str
     machine: Vm
-    """The clone as it looked at submission. Only its id and name count: earlier tasks may change the
-    original."""
+    """The clone as submitted. Only its id and name are used: earlier tasks may change the original.
+    """
     start: bool
     snapshot: bool
     """Whether the source is a snapshot."""
@@ -70,7 +70,7 @@ class Clones:
     async def clone(self, request: CloneVm, caller: str) -> Task:
         """Create a VM with the same content, but its own id, MAC addresses and host name.
 
-        Raises VmError: admission refuses it, or there is no such snapshot.
+        Raises VmError: admission fails, or the snapshot does not exist.
         """
         original = self._inventory.machine(request.vm)
         snapshot = None
@@ -89,7 +89,7 @@ class Clones:
         return await self._tasks.enqueue(arguments, clone.name, caller=caller, holds=holds)
 
     async def _clone(self, task: TaskContext, arguments: CreateClone) -> None:
-        # First: it settles an interrupted merge, which may change the record.
+        # First, because it completes an interrupted merge, which may change the record.
         guest = None if arguments.snapshot else await self._layers.guest(arguments.original)
         source = self._inventory.machine(arguments.original)
         snapshot = _snapshot_of(source, arguments) if arguments.snapshot else None
@@ -126,8 +126,10 @@ class Clones:
 
 
 def copy_of(vm: Vm, name: str, id: str = "") -> Vm:
-    """A new, stopped VM with the spec of *vm*. It publishes no ports, which the original has, and is a new
-    instance to cloud-init."""
+    """Return the record of a new, stopped VM with the spec of *vm*.
+
+    The clone publishes no ports (the original has them) and is a new cloud-init instance.
+    """
     id = id or new_id()
     drives = (registry.drive_of(disk).copied_to(id, disk.pool) for disk in vm.disks)
     own = {
@@ -152,8 +154,8 @@ def _snapshot_of(vm: Vm, arguments: CreateClone) -> Snapshot:
             return snapshot
     raise VmNotFoundError(
         f"cannot clone {vm.name}",
-        why="the snapshot was deleted while the task waited",
-        remedy=f"choose another: novacron vm snapshots {vm.name}",
+        why="the snapshot was deleted while the task was queued",
+        remedy=f"choose another snapshot: novacron vm snapshots {vm.name}",
     )
 
 

@@ -19,7 +19,7 @@ async def checked_cpu_model(hypervisor: Hypervisor, text: str) -> str:
 
     Raises:
       VmInvalidError: QEMU does not know the model or one of its flags, or this host lacks its level.
-      VmUnavailableError: there is no QEMU.
+      VmUnavailableError: QEMU is not installed.
     """
     if text == CPU_MODEL:
         return text
@@ -27,22 +27,24 @@ async def checked_cpu_model(hypervisor: Hypervisor, text: str) -> str:
     qemu, accelerator = facts.qemu, facts.accelerator.name
     model = spell_model(text, await hypervisor.cpu_models())
     if hypervisor.cpu.problem:
-        # Reported already, and a probe that hangs is not waited for twice.
+        # Already reported; do not wait again for a probe that hangs.
         return model
     try:
         cpu = await hypervisor.cpu.probe(qemu, accelerator, qemu.machine_type, model)
     except CpuProbeError as exc:
-        log.warning("the flags of the CPU model %s are not checked: %s", model, exc)
+        log.warning("cannot check the flags of CPU model %s: %s", model, exc)
         return model
     level = level_of(model)
-    # A level is asked for because the guest does not boot without it.
+    # A level is requested because the guest does not boot without it.
     if missing := cpu.unavailable.intersection(NAMED_LEVELS[level]):
         raise VmInvalidError(
-            f"this host cannot run {level}",
+            f"this host does not support CPU level {level}",
             why=f"QEMU {qemu.text} with {accelerator} lacks {', '.join(sorted(missing))}",
             remedy="choose a lower level or auto with --cpu-model, or another node",
         )
     if cpu.unavailable:
         lacking = ", ".join(sorted(cpu.unavailable))
-        log.warning("guests with the CPU model %s run without %s on this host", model, lacking)
+        log.warning(
+            "guests with CPU model %s run without the features %s on this host", model, lacking
+        )
     return model

@@ -1,4 +1,4 @@
-"""Disks of VMs: added, enlarged and removed, also while the VM runs."""
+"""Adding, resizing and removing VM disks, also while the VM runs."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 MAX_NAME_LENGTH = 20
-"""Of a virtio disk's serial number, by which the guest knows it."""
+"""The limit of a virtio serial number, which is how the guest sees the disk's name."""
 
 
 class AddDiskTask(TaskArguments):
@@ -112,7 +112,7 @@ class Disks:
     # --- Adding ----------------------------------------------------------------------------------
 
     async def add(self, request: AddDisk, caller: str) -> Task:
-        """Give the VM an empty disk; a running guest finds it at once.
+        """Queue a task that adds an empty disk to the VM, hot-plugging it if the VM is running.
 
         Raises VmError: the name is taken or invalid, or there is no space.
         """
@@ -146,7 +146,7 @@ class Disks:
         await self._attach(context, vm, guest, disk, lambda now: _with_disk(now, disk))
 
     async def check_reattach(self, entry: Entry, name: str | None) -> Disk:
-        """The disk of a trash entry as it would be in its VM. Raises VmError."""
+        """Check that a trashed disk can be reattached to its VM, and return the disk record."""
         assert entry.vm is not None
         [old] = entry.disks
         _check_name(entry.vm, name or old.name)
@@ -157,7 +157,7 @@ class Disks:
         return disk
 
     async def reattach(self, context: TaskContext, entry: Entry, name: str | None) -> None:
-        """Give the disk of a trash entry back to its VM, and end the task."""
+        """Reattach a trashed disk to its VM and commit the task."""
         assert entry.vm is not None
         disk = await self.check_reattach(entry, name)
         guest = await self._guest_for(entry.vm, disk)
@@ -171,15 +171,15 @@ class Disks:
         )
 
     async def _guest_for(self, vm: Vm, disk: Disk) -> Guest | None:
-        """The guest that is to get *disk*, if the VM runs."""
+        """Return the guest to hot-plug *disk* into, or None if the VM is not running."""
         guest = await self._layers.guest(vm.id)
         if guest is not None:
             running = await self._hypervisor.hardware(vm)
             if disk.pool not in {vm.pool, *(one.pool for one in writable_disks(running))}:
                 raise VmConflictError(
-                    f"cannot add a disk in the pool {disk.pool} while {vm.name} runs",
-                    why="QEMU may only use the pools that the VM had disks in when it started",
-                    remedy=f"stop it first, or use the pool {vm.pool}",
+                    f"cannot add a disk in pool {disk.pool} while {vm.name} is running",
+                    why="QEMU can access only the pools that the VM used when it started",
+                    remedy=f"stop the VM first, or use pool {vm.pool}",
                 )
         return guest
 
@@ -192,7 +192,7 @@ class Disks:
         change: Callable[[Vm], Vm],
     ) -> None:
         await trio.lowlevel.checkpoint()
-        # Too late to cancel: a guest that has got the disk may refuse to release it.
+        # Too late to cancel: once the guest has the disk, it may refuse to release it.
         with trio.CancelScope(shield=True):
             if guest is not None:
                 await self._hypervisor.admit_volume(disk.pool, disk.file)
@@ -206,7 +206,7 @@ class Disks:
             return None
         await self._trash.available([disk.pool])
         guest = await self._layers.guest(vm.id)
-        # QEMU knows a device by the disk's name, which a later disk may have.
+        # QEMU identifies a device by disk name, which a newer disk may have reused.
         if guest is not None and all(one.name != disk.name for one in vm.disks):
             await hot_plug.unplug(self._hypervisor, guest, vm, disk)
         named = {one.file for one in vm.disks}
@@ -225,9 +225,9 @@ class Disks:
     # --- Resizing --------------------------------------------------------------------------------
 
     async def resize(self, request: ResizeDisk, caller: str) -> Task:
-        """Enlarge a disk. The guest sees that at once, and has to enlarge its file system.
+        """Queue a task that enlarges a disk. The guest must grow its file system itself.
 
-        Raises VmInvalidError: the disk is that large already.
+        Raises VmInvalidError: the disk is already at least that large.
         """
         vm, disk = self._find(request)
         if (request.size_bytes is None) == (request.grow_bytes is None):
@@ -270,7 +270,7 @@ class Disks:
     # --- Removing --------------------------------------------------------------------------------
 
     async def remove(self, request: RemoveDisk, caller: str) -> Task:
-        """Take a disk from the VM; its content goes to the trash. An ISO is ejected.
+        """Queue a task that moves a disk of the VM to the trash, or ejects an ISO.
 
         Raises VmConflictError: the VM needs the disk, or is protected.
         """
@@ -289,7 +289,7 @@ class Disks:
         if guest is not None:
             if writable:
                 await context.record_undo(UndoUnplug(id=vm.id, disk=disk.id))
-            context.progress("waiting for the guest to release it")
+            context.progress("waiting for the guest to release the disk")
             await hot_plug.unplug(self._hypervisor, guest, vm, disk)
         with trio.CancelScope(shield=True):
             entry = None
@@ -349,26 +349,29 @@ def _with_disk(vm: Vm, disk: Disk) -> Vm:
 def _check_name(vm: Vm, name: str) -> None:
     if not re.fullmatch(rf"[A-Za-z0-9][A-Za-z0-9-]{{0,{MAX_NAME_LENGTH - 1}}}", name):
         raise VmInvalidError(
-            f"a disk cannot be called {name}",
+            f"invalid disk name {name}",
             why=f"the guest sees the name as a serial number of up to {MAX_NAME_LENGTH} characters",
             remedy="use letters, digits and -",
         )
     if any(disk.name.lower() == name.lower() for disk in vm.disks):
-        raise VmConflictError(f"{vm.name} has a disk {name} already", remedy="choose another name")
+        raise VmConflictError(
+            f"{vm.name} already has a disk named {name}", remedy="choose another name"
+        )
 
 
 def _new_size(vm: Vm, disk: Disk, arguments: ResizeDiskTask) -> int:
-    """Raises VmInvalidError: the disk would not grow."""
+    """Return the size in bytes after a resize. Raises VmInvalidError if the disk would not grow."""
     if disk not in writable_disks(vm):
         raise VmInvalidError(
-            f"cannot resize {disk.name} of {vm.name}", why="an ISO has the size of its content"
+            f"cannot resize {disk.name} of {vm.name}", why="an ISO has a fixed size"
         )
     requested = arguments.size or disk.size_bytes + arguments.grow_bytes
     size = volumes.rounded(requested, f"resize the disk {disk.name}")
     volumes.check_growth(disk.size_bytes, size)
     if size == disk.size_bytes:
         raise VmInvalidError(
-            f"the disk {disk.name} of {vm.name} has {readable(size)} already", remedy="ask for more"
+            f"disk {disk.name} of {vm.name} is already {readable(size)}",
+            remedy="specify a larger size",
         )
     return size
 
@@ -390,7 +393,7 @@ def _by_id(vm: Vm, disk_id: str) -> Disk:
         if disk.id == disk_id:
             return disk
     raise VmNotFoundError(
-        f"{vm.name} no longer has this disk",
-        why="an earlier task has removed it",
-        remedy=f"`novacron vm show {vm.name}` lists its disks",
+        f"the disk no longer exists on {vm.name}",
+        why="an earlier task removed the disk",
+        remedy=f"list the VM's disks: novacron vm show {vm.name}",
     )

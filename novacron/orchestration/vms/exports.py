@@ -31,7 +31,7 @@ class CreateExportSnapshot(TaskArguments):
     KIND = "vm.export.prepare"
     id: str
     snapshot: str
-    """Its name, which is random and identifies the export."""
+    """The snapshot's name, which is random and identifies the export."""
 
 
 class Export(TaskArguments):
@@ -53,7 +53,7 @@ class ReleaseSnapshot(UndoStep):
 
 
 class _Client:
-    """Somebody who waits for an archive."""
+    """A client that is downloading a VM archive."""
 
     def __init__(self) -> None:
         self.sender, self.chunks = trio.open_memory_channel[bytes](0)
@@ -77,7 +77,7 @@ class Exports:
         )
 
     async def send(self, reference: str, caller: str) -> AsyncIterator[bytes]:
-        """The archive of a VM as it is now.
+        """Stream an archive of the VM's current state.
 
         Raises VmError: it cannot be exported, or the export failed midway.
         """
@@ -101,7 +101,7 @@ class Exports:
         check_done(await self._tasks.ended(task.id))
 
     async def sweep(self) -> None:
-        """Delete the temporary snapshots of exports that ended with a node, also with another one."""
+        """Periodically delete temporary snapshots left by exports on a node that stopped."""
         while True:
             for vm in list(self._inventory.machines.values()):
                 for name in (one.name for one in vm.snapshots if one.temporary):
@@ -112,7 +112,7 @@ class Exports:
             await trio.sleep(SWEEP_INTERVAL_SECONDS)
 
     async def _next_chunk(self, client: _Client, task: Task) -> bytes:
-        """Empty once *task* has ended."""
+        """Return the next chunk of the archive, or empty bytes once *task* has ended."""
         while True:
             with trio.move_on_after(POLL_INTERVAL_SECONDS), contextlib.suppress(trio.EndOfChannel):
                 return await client.chunks.receive()
@@ -193,7 +193,7 @@ class Exports:
 
 
 def check_not_exporting(vm: Vm, what: str) -> None:
-    """Raises VmConflictError, which says *what* failed: an export reads the volumes of *vm*."""
+    """Raise VmConflictError, with *what* as its summary, if *vm* is being exported."""
     if any(snapshot.temporary for snapshot in vm.snapshots):
         raise VmConflictError(
             what,
@@ -203,7 +203,7 @@ def check_not_exporting(vm: Vm, what: str) -> None:
 
 
 def _without(vm: Vm, name: str) -> Vm:
-    """The temporary snapshot of an earlier release was an ordinary one, and may have children."""
+    """Return *vm* without the snapshot *name*, reparenting children (earlier releases had some)."""
     parents = {one.id: one.parent for one in vm.snapshots if one.name == name}
     rest = tuple(
         one.model_copy(update={"parent": parents.get(one.parent or "", one.parent)})
@@ -218,5 +218,5 @@ def _disconnected(task: TaskContext) -> VmError:
     return VmError(
         f"the export of {task.task.subject} was interrupted",
         why="the client disconnected",
-        remedy="export it again",
+        remedy="run the export again",
     )

@@ -1,4 +1,4 @@
-"""What the VM layer needs to know of the cluster: whether a VM may run on this node."""
+"""The VM layer's interface to fencing: whether a VM may run on this node."""
 
 from __future__ import annotations
 
@@ -9,34 +9,36 @@ from novacron.vm.spec import Vm
 
 
 class Fence(Protocol):
-    """Keeps a VM from running on two nodes."""
+    """Prevents a VM from running on two nodes at once."""
 
     def deadline(self, id: str, name: str) -> float | None:
-        """Until when the VM may run here, in seconds of CLOCK_BOOTTIME; None: without limit.
+        """Return until when the VM may run here (CLOCK_BOOTTIME seconds), or None if unlimited.
 
         Raises VmUnavailableError: another node may run it.
         """
         ...
 
     async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
-        """Call it before any VM is started or changed. It may replace an outdated record of the VM.
+        """Confirm that this node owns the VM; call before starting or changing it.
 
-        Raises VmError: the VM has gone to another node, or with *starting* that cannot be ruled out.
+        May replace an outdated record of the VM.
+
+        Raises VmError: another node owns the VM, or with *starting* that cannot be ruled out.
         """
         ...
 
     async def wait_settled(self, id: str) -> None:
-        """Return once it is known whether this node owns the VM."""
+        """Wait until it is known whether this node owns the VM."""
         ...
 
     async def share(self, vm: Vm) -> None:
-        """Return once the saved change of *vm* would survive this node. Raises VmUnavailableError."""
+        """Wait until the saved *vm* is in the cluster state. Raises VmUnavailableError."""
         ...
 
     def exposed(self, vm: Vm) -> str:
-        """Why no other node would start *vm* now although it has fail-over; else empty."""
+        """Return why *vm* could not fail over right now despite its policy, or an empty string."""
         ...
 
     def replica(self, vm: Vm) -> JsonObject | None:
-        """Where the VM's replica is, and how old; None: it is not replicated."""
+        """Return the location and age of the VM's replica, or None if it is not replicated."""
         ...
