@@ -1,8 +1,8 @@
-"""The token of ``novacron cluster add``: a join token that also says where the cluster is.
+"""The token printed by ``novacron cluster add``: a join token plus the cluster's addresses.
 
-It is ``<join token>_<length><details>``. The details are base64 of the node's name, the addresses and a
-checksum of the whole. With length and checksum, the token is found in whatever a terminal or a mail
-program has made of it, and damage is noticed before the node is touched.
+The format is ``<join token>_<length><details>``, where the details are base64 of the node name, the
+addresses and a checksum. Length and checksum let the parser find the token in text mangled by a
+terminal or mail client, and detect corruption before the node is changed.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ _JOIN_TOKEN: Final = re.compile(r"ncj_[0-9a-f]{16}_[A-Za-z0-9_-]{43}_[0-9a-f]{64
 _LENGTH: Final = re.compile(r"_([0-9a-f]{3})")
 _NOT_IN_A_TOKEN: Final = re.compile(r"[^A-Za-z0-9_-]")
 _CHECKSUM_BYTES: Final = 4
-_REMEDY: Final = "copy all that `novacron cluster add NAME` prints, or run it again"
+_REMEDY: Final = "copy the full output of `novacron cluster add NAME`, or run it again"
 
 
 class AddressedToken(Record):
     token: JoinTokenText
     node_name: str
-    """Empty: the node keeps its own."""
+    """If empty, the node keeps its current name."""
     api_addresses: tuple[str, ...]
     """``host:port`` of the nodes that can admit the new one, in the order to try them."""
     seeds: tuple[str, ...]
@@ -41,50 +41,50 @@ def encode(join_token: str, node_name: str, api_addresses: list[str], seeds: lis
 
 
 def parse(text: str) -> AddressedToken:
-    """The token in *text*. A JoinTokenError says what is wrong, and repeats none of *text*."""
+    """Parse the addressed token in *text*; a JoinTokenError never echoes *text*."""
     token, whole, rest = _split(text)
     length = _LENGTH.match(rest)
     if length is None:
         raise _unusable(
-            "it does not say where the cluster is: its end is missing, or `token create` made it",
-            f"{_REMEDY}; for a token of `token create`, use `novacron join HOST`",
+            "the token has no cluster address: it is truncated or came from `token create`",
+            f"{_REMEDY}; for a token from `token create`, use `novacron join HOST`",
         )
     details = rest[length.end() :][: int(length[1], 16)]
     if len(details) < int(length[1], 16):
-        raise _unusable("its end is missing")
+        raise _unusable("the token is truncated")
     try:
         data = base64.urlsafe_b64decode(details + "==")
         fields, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
         # A later release may add fields.
         name, api, peers, *_ = fields.decode().split(" ")
     except ValueError:
-        raise _unusable("it was changed in copying") from None
+        raise _unusable("the token is corrupt") from None
     api_addresses, seeds = tuple(api.split(",")), tuple(peers.split(","))
     if checksum != _checksum(whole, fields) or not all(map(is_address, api_addresses + seeds)):
-        raise _unusable("it was changed in copying")
+        raise _unusable("the token is corrupt")
     return AddressedToken(token, name, api_addresses, seeds)
 
 
 def parse_join_token(text: str) -> JoinTokenText:
-    """The join token in *text*, with or without addresses."""
+    """Parse the join token in *text*, ignoring any addresses."""
     return _split(text)[0]
 
 
 def _split(text: str) -> tuple[JoinTokenText, str, str]:
-    """The join token, its text, and what follows it."""
+    """Return the parsed join token, its raw text and the text after it."""
     packed = _NOT_IN_A_TOKEN.sub("", text)
     if len(set(_JOIN_TOKEN.findall(packed))) > 1:
-        raise _unusable("there are several tokens in it", "give each host its own token alone")
+        raise _unusable("the input contains several tokens", "give each host only its own token")
     found = _JOIN_TOKEN.search(packed)
     if found is not None:
         return join_tokens.parse(found[0]), found[0], packed[found.end() :]
     if not packed:
-        raise _unusable("it is empty")
+        raise _unusable("the token is empty")
     if re.match("nc[tcs]_", packed):
-        raise _unusable("it is an API token, which lets nobody join")
+        raise _unusable("expected a join token, got an API token")
     if "ncj_" in packed:
-        raise _unusable("it was not copied whole, or was changed in copying")
-    raise _unusable("it does not have the form ncj_<id>_<secret>_<authority>")
+        raise _unusable("the token is truncated or corrupt")
+    raise _unusable("the token does not have the form ncj_<id>_<secret>_<authority>")
 
 
 def _checksum(join_token: str, fields: bytes) -> bytes:

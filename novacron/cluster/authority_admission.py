@@ -1,4 +1,4 @@
-"""What a holder of the CA key does for operators and joining hosts: join tokens, joins, revocations."""
+"""Operations of a CA key holder: creating join tokens, admitting nodes, revoking certificates."""
 
 from __future__ import annotations
 
@@ -27,17 +27,18 @@ IS_UP_SECONDS: Final = 3.0
 class NewJoinToken(Record):
     id: str
     token: str
-    """All of it, with the hash of the authority."""
+    """The full token, including the CA fingerprint."""
     authority: str
     expires: float
     any_voter: bool
-    """Whether the other voters accept it by now."""
+    """Whether the token is published, so that every voter accepts it."""
 
 
 class Admission:
-    """
+    """Admits nodes to the cluster and revokes their certificates.
+
     Args:
-      issuers: The peers that last said that they hold the CA key.
+      issuers: The peers that last reported holding the CA key.
       records: None on a node that has never had a peer.
     """
 
@@ -54,15 +55,15 @@ class Admission:
         self._records = records
 
     async def _issuer(self) -> Issuer:
-        """With what the other voters have recorded. Raises NotAuthorityError."""
+        """Return the issuer after merging the other voters' records, or raise NotAuthorityError."""
         if not self._security.certificates.holds_authority_key:
             names = sorted(holders.name_of(self._network, node) for node in self._issuers)
             raise NotAuthorityError(
-                "this node admits and revokes no nodes",
+                "this node cannot admit or revoke nodes",
                 why="it does not hold the CA key",
-                remedy=f"ask {' or '.join(names)}"
+                remedy=f"run the command on {' or '.join(names)}"
                 if names
-                else "ask a node that `novacron cluster status` lists with the CA key",
+                else "use a node that `novacron cluster status` lists as holding the CA key",
             )
         if self._records is not None:
             await self._records.merge()
@@ -73,7 +74,7 @@ class Admission:
             await self._records.try_publish()
 
     async def create_token(self, node_name: str, ttl: float | None) -> NewJoinToken:
-        """Raises JoinConflictError: a node called *node_name* is up."""
+        """Create a join token for *node_name*; raise JoinConflictError if that node is up."""
         issuer = await self._issuer()
         for node_id in self._named(node_name):
             if await self._is_up(node_id):
@@ -82,21 +83,21 @@ class Admission:
         id, secret = await trio.to_thread.run_sync(tokens.create_blocking, "", ttl, None, node_name)
         await self._publish()
         if self._records is not None:
-            await self._records.merge()  # notes that it is published
+            await self._records.merge()  # marks the token as published
         token, authority = tokens.find(id), self._security.certificates.authority_hashes()[0]
         assert token is not None
         any_voter = token.published == "active"
         return NewJoinToken(id, f"{secret}_{authority}", authority, token.expires, any_voter)
 
     async def revoke(self, target: str, reason: str) -> list[str]:
-        """As :meth:`Issuer.revoke`; *target* may also be a node's name."""
+        """Revoke certificates like :meth:`Issuer.revoke`, also accepting a node name."""
         issuer = await self._issuer()
         named = self._named(target)
         if len(named) > 1:
             raise JoinConflictError(
-                f"several nodes are called {target}",
+                f"several nodes are named {target}",
                 why=", ".join(sorted(named)),
-                remedy="give the id of the one to revoke",
+                remedy="specify the id of the node to revoke",
             )
         serials = await trio.to_thread.run_sync(
             issuer.revoke, named[0] if named else target, reason
@@ -105,7 +106,7 @@ class Admission:
         return serials
 
     async def join(self, token_id: str, request: bytes) -> tuple[Grant, list[str]]:
-        """As :meth:`Issuer.join`; also returns sentences for the operator of the joining host."""
+        """Issue a joining node's certificate; return the grant and notes for its operator."""
         issuer = await self._issuer()
         asked = await trio.to_thread.run_sync(check_request, request)
         token = issuer.tokens.find(token_id)
@@ -128,22 +129,21 @@ class Admission:
                 "certificate.revoke", f"node:{node_id}", reason="superseded"
             )
             notes.append(
-                f"This host replaces the earlier {node_name} ({node_id}), whose certificates are "
-                "revoked now."
+                f"This host replaces the previous {node_name} ({node_id}), whose certificates are now revoked."
             )
         return grant, notes + await self._advice(grant, others)
 
     async def _superseded(
         self, node_name: str, asked: Request, others: dict[str, set[str]]
     ) -> list[str]:
-        """The earlier nodes called *node_name*, which a reinstalled host replaces.
+        """Return the ids of the old nodes named *node_name* that a reinstalled host replaces.
 
-        A revocation cannot be undone. So it takes an administrator's token for that name, a host with
-        the old node's address, and an old node that nobody reaches.
+        Revocation is irreversible, so it requires an administrator's token for that name, a host
+        with the old node's address, and an old node that no peer can reach.
         """
         name = canonical_name(node_name)
         called = self._named(node_name)
-        # A removed node is no member, and its certificate may have the host's name, not the node's.
+        # A removed node is not a member, and its certificate may carry only the host name.
         called += [
             node
             for node, names in others.items()
@@ -157,36 +157,31 @@ class Admission:
             addresses = _addresses(others[node_id])
             if addresses and addresses.isdisjoint(asked.names):
                 raise JoinConflictError(
-                    f"there is a node {node_name} already",
-                    why=f"node {node_id} has that name and another address, "
-                    f"{', '.join(sorted(addresses))}; it does not answer, but may come back",
-                    remedy=f"if it is gone for good, run `novacron node remove {node_id}` and "
-                    f"`novacron certificate revoke {node_id}` on a voter, then repeat this command",
+                    f"node {node_name} already exists",
+                    why=f"node {node_id} has that name and a different address, {', '.join(sorted(addresses))}; it is unreachable but may return",
+                    remedy=f"if it is permanently lost, run `novacron node remove {node_id}` and `novacron certificate revoke {node_id}` on a voter, then repeat this command",
                 )
         return earlier
 
     async def _advice(self, grant: Grant, others: dict[str, set[str]]) -> list[str]:
-        """What to do about names that were left out because a dead node has them."""
+        """Return advice on names omitted from the certificate because a dead node owns them."""
         notes = []
         owners = [node for node, names in others.items() if names.intersection(grant.left_out)]
         for node_id in owners[:2]:
             if not await self._is_up(node_id):
                 names = ", ".join(sorted(others[node_id].intersection(grant.left_out)))
                 notes.append(
-                    f"Node {node_id} has {names} and does not answer. If this host replaces it, run "
-                    f"`novacron certificate revoke {node_id}` on a voter, then start this node and "
-                    "run `novacron certificate renew` here. Without its "
-                    "address in the certificate, this node cannot vote."
+                    f"Node {node_id} owns {names} and is unreachable. If this host replaces it, run `novacron certificate revoke {node_id}` on a voter, then start this node and run `novacron certificate renew` here. This node cannot vote until its certificate includes its address."
                 )
         return notes
 
     def _named(self, name: str) -> list[str]:
-        """Ids of the members called *name*."""
+        """Return the ids of the members named *name*."""
         rows = self._network.nodes()
         return [row["node_id"] for row in rows if name and row["name"].lower() == name.lower()]
 
     async def _is_up(self, node_id: str) -> bool:
-        """Whether it answers this node or any of its peers."""
+        """Return whether the node is reachable from this node or any peer."""
         if node_id == self._security.certificates.material.node_id:
             return True
         await holders.reach(self._network, [node_id], IS_UP_SECONDS)
@@ -194,7 +189,7 @@ class Admission:
 
 
 def _names_of_others(issuer: Issuer, applicant: str) -> dict[str, set[str]]:
-    """The host names and addresses in valid certificates, by node id. Blocks."""
+    """Return the other nodes' certified host names and addresses, by node id. Blocks."""
     names: dict[str, set[str]] = defaultdict(set)
     for entry in (*issuer.ledger.read(), issuer.own_entry()):
         if entry.node_id != applicant and entry.live(issuer.now()):
@@ -215,7 +210,7 @@ def _addresses(names: Iterable[str]) -> set[str]:
 
 def _name_in_use(node_name: str, node_id: str) -> JoinConflictError:
     return JoinConflictError(
-        f"there is a node {node_name} already",
+        f"node {node_name} already exists",
         why=f"node {node_id} has that name and is up",
-        remedy="choose another name; if that host has just been switched off, try again in a minute",
+        remedy="choose another name; if that host was just powered off, retry in a minute",
     )

@@ -1,8 +1,7 @@
-"""The first contact of a node with the authority it joins: one TLS connection, one request.
+"""The client that sends a join request to a CA key holder over one TLS connection.
 
-Nothing is known of the other side but the hash in the token. So the connection is made without
-checking anything, what the other side has shown is checked by hand, and only then is something sent,
-on that same connection: the certificate request and the token.
+Only the CA fingerprint in the token is trusted. The client connects without TLS verification,
+verifies the server's chain itself, and only then sends the CSR and the token on that connection.
 """
 
 from __future__ import annotations
@@ -34,21 +33,16 @@ from novacron.security.pki import inspection
 from novacron.security.pki.join_tokens import JoinTokenText
 
 CONNECT_TIMEOUT: Final = 10.0
-"""Seconds for the connection and for TLS, each."""
+"""Applies separately to the TCP connection and the TLS handshake."""
 ANSWER_TIMEOUT: Final = 35.0
-"""Seconds for the answer: ``api.request_timeout`` of the other side, and a little."""
+"""Slightly more than the server's ``api.request_timeout``."""
 WHOLE_TIMEOUT: Final = 60.0
-"""Seconds for all that comes after the connection. The others count from byte to byte, and a server that sends
-one now and then would hold this command, and the data directory with it, for ever."""
+"""Limits everything after connecting. The other timeouts restart with every byte, so a trickling
+server could otherwise block this command, and lock the data directory, forever."""
 MAX_ANSWER: Final = 2 * 1024 * 1024
-"""Bytes: certificates are 2 KiB; the list of revoked ones may be 650 KiB as PEM."""
+"""A certificate is 2 KiB; the CRL can reach 650 KiB as PEM."""
 _ALPN: Final = "http/1.1"
-_LOOK: Final = (
-    "compare the token's end with what `novacron pki show` prints there. If its authority's key was "
-    "replaced since the token was made, make another; if that is the right node and the two are the "
-    "same, somebody between the two answers in its place, as a gateway that ends TLS does: name the "
-    "node itself"
-)
+_LOOK: Final = "compare the end of the token with the output of `novacron pki show` on that node; if the CA key was replaced since, create a new token; if they match, a proxy or gateway is intercepting TLS: connect to the node directly"
 
 
 def ask(
@@ -61,20 +55,19 @@ def ask(
     agree: Callable[[Sequence[x509.Certificate]], None] = lambda presented: None,
     path_prefix: str = "",
 ) -> tuple[dict[str, Any], x509.Certificate]:
-    """Show *token* and *request* (PEM) to the authority at *host*:*port*; its answer, and the
-    certificate by which it was known. Blocks.
+    """Send a join token and CSR (PEM); return the response and the CA certificate. Blocks.
 
     Args:
-      agree: Called with what the other side has shown, once it is known to be the authority and
-        before it is told anything; what it raises ends the attempt.
+      confirm: Called with the server's chain once verified, before anything is sent. May raise to
+        abort.
 
     Raises:
-      AuthorityUnreachableError: nobody answers; the same call may succeed later.
-      NotTheInterfaceError: something else listens there.
-      WrongAuthorityError: it is not the authority of the token; nothing was sent.
-      ClockSetBackError, CertificateError: by this machine's clock its certificate is not valid.
-      JoinRefusedError: it refuses; its reason is in the message.
-      JoinAnswerError: it answers something else.
+      AuthorityUnreachableError: no response; a retry may succeed.
+      NotTheInterfaceError: another service listens on the port.
+      WrongAuthorityError: the server's CA does not match the token; nothing was sent.
+      ClockSetBackError, CertificateError: its certificate is not valid by this host's clock.
+      JoinRefusedError: the server rejected the request.
+      JoinAnswerError: the response is invalid.
     """
     where = join_address(host, port)
     with _connect(host, port, where) as connection, _ended_in_time(connection, where):
@@ -84,10 +77,9 @@ def ask(
             authority = check_presented(presented, token.authority, where, now())
             if tls.selected_alpn_protocol() != _ALPN:
                 raise NotTheInterfaceError(
-                    f"cannot join by way of {where}",
-                    why="what listens there is the right node, but not its REST interface: perhaps "
-                    "its peer listener (network.port)",
-                    remedy="name the REST interface, by default port 7400 (api.port there)",
+                    f"cannot join through {where}",
+                    why="the node is correct, but the port is not its REST API; it may be the peer port (network.port)",
+                    remedy="specify the REST API port, 7400 by default (api.port on that node)",
                     key="api.port",
                 )
             agree([inspection.load_der(der) for der in presented])
@@ -100,16 +92,13 @@ def _connect(host: str, port: int, where: str) -> socket.socket:
     except (OSError, UnicodeError) as exc:
         why, key = outbound.reason(exc, host, CONNECT_TIMEOUT), ""
         if isinstance(exc, TimeoutError):
-            why = f"no connection came about within {CONNECT_TIMEOUT:g} s"
-            remedy = "look for a firewall between the two machines, and at the address"
+            why = f"connection timed out after {CONNECT_TIMEOUT:g} s"
+            remedy = "check the address and any firewall between the two hosts"
         elif isinstance(exc, socket.gaierror | UnicodeError):
             remedy = "check the host name, and this host's DNS settings"
         else:
             key = "api.listen_address"
-            remedy = (
-                "check the address, that the node runs there, and that its api.listen_address "
-                "can be reached from here (the default is loopback)"
-            )
+            remedy = "check the address, that the node is running, and that its api.listen_address is reachable from this host (the default is loopback)"
         if variable := proxies.unused_variable("https", host):
             why += f"; the proxy in {variable} was not used, because nodes connect directly"
         raise AuthorityUnreachableError(
@@ -120,7 +109,7 @@ def _connect(host: str, port: int, where: str) -> socket.socket:
 @contextlib.contextmanager
 def _ended_in_time(connection: socket.socket, where: str) -> Iterator[None]:
     late = threading.Event()
-    # Of its own: TLS takes the other one over.
+    # Duplicate the socket: TLS takes ownership of the original.
     ending = connection.dup()
 
     def end() -> None:
@@ -137,10 +126,9 @@ def _ended_in_time(connection: socket.socket, where: str) -> Iterator[None]:
         if not late.is_set():
             raise
         raise AuthorityUnreachableError(
-            f"{where} takes too long",
-            why=f"it was not done within {WHOLE_TIMEOUT:g} s, though it says something now and then",
-            remedy="see that nobody between the two machines answers in its place, and run the same "
-            "command again",
+            f"the join request to {where} timed out",
+            why=f"the server kept sending data but did not finish within {WHOLE_TIMEOUT:g} s",
+            remedy="check that nothing intercepts traffic between the two hosts, then retry",
         ) from exc
     finally:
         timer.cancel()
@@ -151,7 +139,7 @@ def _ended_in_time(connection: socket.socket, where: str) -> Iterator[None]:
 def _secure(connection: socket.socket, where: str) -> ssl.SSLSocket:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # By hand instead, in check_presented: the library can check a chain, not a hash.
+    # check_presented verifies instead: the ssl module cannot pin a fingerprint.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols([_ALPN])
@@ -159,9 +147,9 @@ def _secure(connection: socket.socket, where: str) -> ssl.SSLSocket:
         return context.wrap_socket(connection)
     except TimeoutError as exc:
         raise AuthorityUnreachableError(
-            f"no TLS connection with {where}",
-            why=f"it said nothing within {CONNECT_TIMEOUT:g} s",
-            remedy="look at the log of the node there",
+            f"TLS handshake with {where} failed",
+            why=f"timed out after {CONNECT_TIMEOUT:g} s",
+            remedy="check the log of that node",
         ) from exc
     except ssl.SSLError as exc:
         not_tls = exc.reason in (
@@ -171,30 +159,27 @@ def _secure(connection: socket.socket, where: str) -> ssl.SSLSocket:
             "HTTP_REQUEST",
         )
         raise NotTheInterfaceError(
-            f"no TLS connection with {where}",
-            why="it does not speak TLS, over which alone a node may join"
+            f"TLS handshake with {where} failed",
+            why="the server does not use TLS, which joining requires"
             if not_tls
             else (exc.reason or str(exc)).lower().replace("_", " "),
-            remedy="set api.tls to on (or api.listen_address to one that is not loopback) on the "
-            "authority's node and start it again; or the port is another service's",
+            remedy="check the port; on the CA node, set api.tls to on (or api.listen_address to a non-loopback address) and restart it",
             key="api.tls",
         ) from exc
     except OSError as exc:
         raise NotTheInterfaceError(
-            f"no TLS connection with {where}",
-            why=f"it closed the connection ({exc.strerror or type(exc).__name__})",
-            remedy="name the REST interface of the authority's node (api.port there); its api.tls "
-            "must be on",
+            f"TLS handshake with {where} failed",
+            why=f"the server closed the connection ({exc.strerror or type(exc).__name__})",
+            remedy="specify the REST API port of the CA node (api.port), and check that its api.tls is on",
             key="api.tls",
         ) from exc
 
 
 def _presented(tls: ssl.SSLSocket) -> list[bytes]:
-    """The certificates (DER) the other side has sent, its own first, nothing of them checked but
-    that it holds the first one's key: TLS itself has seen to that."""
+    """Return the server's unverified certificate chain (DER), leaf first."""
     if hasattr(tls, "get_unverified_chain"):  # Python 3.13
         return [bytes(each) for each in tls.get_unverified_chain()]
-    # Before it there is the same without a public name.
+    # Older versions have only a private equivalent.
     inner: Any = cast(Any, tls)._sslobj
     return [bytes(each.public_bytes(_DER)) for each in inner.get_unverified_chain() or ()]
 
@@ -206,57 +191,53 @@ _DER: Final = 2
 def check_presented(
     presented: Sequence[bytes], pin: str, where: str, now: float
 ) -> x509.Certificate:
-    """The authority's certificate among those *presented*, once it is certain that the other side is
-    the node that holds its key: the hash of its public key is *pin*, it has issued the first
-    certificate, and it says there that this is its own node.
+    """Verify the server's certificate chain against *pin* and return the CA certificate.
 
-    Raises:
-      WrongAuthorityError, ClockSetBackError, CertificateError: see :func:`ask`.
+    The CA's public key must hash to *pin*, and the CA must have issued the leaf certificate and
+    marked it as that of a CA key holder. See :func:`request_join` for the errors.
     """
     try:
         chain = [inspection.load_der(der) for der in presented]
         hashes = [inspection.key_hash(each.public_key()) for each in chain]
     except inspection.FAULTS as exc:
-        raise _wrong(where, "what it showed is no certificate of ours", _LOOK) from exc
+        raise _wrong(where, "the server sent an invalid certificate", _LOOK) from exc
     matching = [
         each for each, hash in zip(chain, hashes, strict=True) if hmac.compare_digest(hash, pin)
     ]
     if not matching:
         raise _wrong(
             where,
-            "this is not the authority the token was made by: the token is of the authority "
-            f"{pin[:16]}…, and there answers {hashes[-1][:16] + '…' if hashes else 'none'}",
+            f"CA fingerprint mismatch: the token expects {pin[:16]}…, the server presented {hashes[-1][:16] + '…' if hashes else 'none'}",
             _LOOK,
         )
-    # Several have that key where it was handed over: the one that signed itself counts.
+    # After a CA handover several certificates have that key; use the self-signed one.
     authority = next(
         (each for each in matching if inspection.issued_by(each, [each], (), now)), None
     )
     authority, leaf = authority or matching[0], chain[0]
     try:
-        for certificate, whose in ((authority, "the authority's certificate"), (leaf, where)):
+        for certificate, whose in ((authority, "the CA certificate"), (leaf, where)):
             inspection.check_dates(certificate, whose, "", now)
     except (ClockSetBackError, CertificateError) as exc:
         raise type(exc)(
-            f"cannot believe {where}",
+            f"cannot verify the certificate of {where}",
             why=exc.why,
-            remedy="compare the clocks of both machines (timedatectl); where they are right, the "
-            "authority's node has to renew its certificate: `novacron certificate renew` there",
+            remedy="compare the clocks of both hosts (timedatectl); if they are correct, run `novacron certificate renew` on the CA node",
         ) from exc
-    # Between the two may be the handover to an authority that has followed this one.
+    # The chain may include a handover certificate for a successor CA.
     handovers = [each for each in chain[1:] if inspection.is_handover(each)]
     if not inspection.is_authority(authority) or not inspection.issued_by(
         leaf, [authority], handovers, now
     ):
         raise _wrong(
-            where, "it shows the authority's certificate, and has none issued by it", _LOOK
+            where, "the server's certificate was not issued by the CA that it presents", _LOOK
         )
     if not inspection.holds_authority(leaf):
         node = inspection.node_name(leaf)
         raise _wrong(
             where,
-            f"node {node} is one of the cluster, but not the one that holds the authority's key",
-            "name a voter, or the node where the token was made",
+            f"node {node} is a cluster member but does not hold the CA key",
+            "specify a voter, or the node that created the token",
         )
     return authority
 
@@ -283,9 +264,9 @@ def _exchange(
         status, body = answer.status, answer.read(MAX_ANSWER + 1)
     except (OSError, http.client.HTTPException) as exc:
         raise AuthorityUnreachableError(
-            f"{where} did not answer the request to join",
+            f"{where} did not respond to the join request",
             why=(exc.strerror if isinstance(exc, OSError) else "") or type(exc).__name__,
-            remedy="run the same command again: if it was granted, the same is granted again",
+            remedy="run the same command again; retrying is safe even if the request was granted",
         ) from exc
     try:
         found = json.loads(body) if len(body) <= MAX_ANSWER else None
@@ -293,8 +274,8 @@ def _exchange(
         found = None
     if not isinstance(found, dict):
         raise JoinAnswerError(
-            f"cannot understand the answer of {where}",
-            why=f"status {status}, and it is no JSON object",
+            f"invalid join response from {where}",
+            why=f"status {status}, and the body is not a JSON object",
             remedy="check that both nodes run the same version",
         )
     if status >= 400:
@@ -307,24 +288,24 @@ def _refusal(where: str, status: int, problem: dict[str, Any]) -> NovaCronError:
     remedy, key = str(problem.get("remedy") or ""), str(problem.get("key") or "")
     if status == 404:
         return JoinAnswerError(
-            f"{where} lets nobody join",
-            why="it does not know that request: its version is older",
-            remedy="upgrade it",
+            f"{where} does not support joining",
+            why="it runs an older release",
+            remedy="upgrade that node",
         )
     if status in (429, 503):
         return AuthorityUnreachableError(
-            f"{where} cannot let this node join now",
+            f"{where} is temporarily unable to admit this node",
             why=why,
             remedy=remedy or "run the same command again in a minute",
             key=key,
         )
     return JoinRefusedError(
-        f"{where} does not let this node join",
+        f"{where} rejected the join request",
         why=why,
-        remedy=remedy or "look at the log of the node there",
+        remedy=remedy or "check the log of that node",
         key=key,
     )
 
 
 def _wrong(where: str, why: str, remedy: str) -> WrongAuthorityError:
-    return WrongAuthorityError(f"refusing to join by way of {where}", why=why, remedy=remedy)
+    return WrongAuthorityError(f"refusing to join through {where}", why=why, remedy=remedy)

@@ -1,4 +1,4 @@
-"""Which nodes hold the CA key, and what their loss would mean."""
+"""Finds the nodes that hold the CA key, and warns of a single point of failure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def name_of(network: Network, node_id: str) -> str:
 async def reach(
     network: Network, node_ids: Iterable[str], seconds: float = REACH_SECONDS
 ) -> list[PeerSession]:
-    """Sessions with those of the nodes that can be reached."""
+    """Connect to the nodes and return the sessions of those that are reachable."""
     wanted = list(dict.fromkeys(node_ids))[:MAX_ASKED]
 
     async def dial(node_id: str) -> None:
@@ -47,7 +47,10 @@ async def reach(
 async def survey(
     sessions: Iterable[PeerSession], seconds: float = ASK_SECONDS
 ) -> dict[str, Holder | None]:
-    """The answers to ``trust.holder`` by node id; None from an older release. A silent node is left out."""
+    """Ask peers which CA keys they hold; return the responses by node id.
+
+    An older release yields None. A peer that does not respond is omitted.
+    """
     answers: dict[str, Holder | None] = {}
 
     async def ask(session: PeerSession) -> None:
@@ -68,7 +71,7 @@ async def survey(
 async def describe(
     security: Security, network: Network, issuers: Collection[str], *, external_etcd: bool
 ) -> JsonObject:
-    """For ``cluster status``. *issuers*: the peers that last said that they hold the key."""
+    """Return the CA key holders and any warning about them, for ``cluster status``."""
     certificates = security.certificates
     if certificates.joined is None and not certificates.holds_authority:
         return {"holders": [], "warning": ""}  # The operator's own CA issues the certificates.
@@ -84,7 +87,7 @@ async def describe(
     names = sorted(name_of(network, node_id) for node_id in in_hsm)
     warning = ""
     if not names:
-        warning = "no node with the CA key answers: no node can join, renew or be revoked"
+        warning = "no node with the CA key is reachable: nodes cannot join, renew certificates or be revoked"
     elif len(names) == 1:
         if any(in_hsm.values()):
             why = "an HSM protects the key, so it is not copied"
@@ -92,8 +95,5 @@ async def describe(
             why = "the key is not copied with an external etcd"
         else:
             why = "only voters get a copy"
-        warning = (
-            f"{names[0]} is a single point of failure: without it no node can join, renew or be "
-            f"revoked ({why})"
-        )
+        warning = f"{names[0]} is a single point of failure: without it nodes cannot join, renew certificates or be revoked ({why})"
     return {"holders": names, "warning": warning}

@@ -1,8 +1,7 @@
 """Copies the CA key to each voter, and deletes the copy of a node that no longer votes.
 
-A holder releases the key only to a node that its own etcd lists as a full voter: any node can gossip a
-list of voters. So with an external etcd, or without any, the key stays where it is. A key that an HSM
-protects stays there too.
+A holder releases the key only to a node that its local etcd lists as a voter, since any node can
+gossip a voter list. So the key is never copied with an external etcd, without etcd, or from an HSM.
 """
 
 from __future__ import annotations
@@ -35,14 +34,15 @@ LONGEST_RETRY_SECONDS: Final = 30.0
 UPKEEP_SECONDS: Final = 3600.0
 RELEASE_SECONDS: Final = 30.0
 UNREACHABLE_GRACE_SECONDS: Final = 10.0
-"""A holder that restarts, or this node's own boot, is no fault."""
+"""Avoids a false alarm while a holder restarts or this node boots."""
 
 
 class KeyExchange:
-    """
+    """Sends the CA key to voters, and fetches or deletes this node's copy.
+
     Args:
-      issuers: The peers that last said that they hold the key.
-      renew: Replaces this node's certificate.
+      issuers: The peers that last reported holding the key.
+      renew: Renews this node's certificate.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class KeyExchange:
 
     @property
     def trouble(self) -> str:
-        """For the health check; empty if there is none."""
+        """The problem to report in the health check, or an empty string."""
         since = self._unreachable_since
         if since is not None and trio.current_time() - since > UNREACHABLE_GRACE_SECONDS:
             return (
@@ -79,39 +79,43 @@ class KeyExchange:
     # --- For other nodes ---------------------------------------------------------------------------
 
     async def describe_to(self, session: PeerSession) -> bytes:
-        """Handles ``trust.holder``."""
+        """Handle ``trust.holder``: report which CA keys this node holds and would release."""
         held = self._certificates.held_keys()
         would_release = bool(held) and not await self._refusal(session.node_id)
         return pack(Holder(list(held), self._security.master_key_in_hsm, would_release))
 
     async def release(self, session: PeerSession) -> bytes:
-        """Handles ``trust.key``."""
+        """Handle ``trust.key``: send the CA keys to a voter."""
         if why := await self._refusal(session.node_id):
-            raise NotAuthorityError(f"the CA key is not released: {why}")
+            raise NotAuthorityError(f"refusing to send the CA key: {why}")
         # The new holder must know every certificate, this node's too, even if this node dies next.
         await self._records.publish(tokens=False)
         if self._certificates.revocations.find(session.serial) is not None:
-            raise NotAuthorityError("the CA key is not released: the certificate is revoked")
+            raise NotAuthorityError(
+                "refusing to send the CA key: the requester's certificate is revoked"
+            )
         return pack(Keys(await trio.to_thread.run_sync(self._export)))
 
     async def _refusal(self, node_id: str) -> str:
         if not self._certificates.holds_authority_key:
-            return "this node does not hold it"
+            return "this node does not hold the key"
         if self._security.master_key_in_hsm:
-            return "an HSM protects it"
+            return "the key is protected by an HSM"
         if self._service.outside or not self._service.voter.running:
-            return "this node runs no etcd that could confirm a voter"
+            return "this node has no etcd member to confirm that the requester is a voter"
         with trio.move_on_after(holders.ASK_SECONDS):
             try:
-                # Without a leader, the list may be from before that node was removed.
+                # Without a leader, the member list may predate the node's removal.
                 if (await self._service.voter.member.standing()).leader != 0:
                     seats = await self._service.voter.member.seats()
                     voters = {seat.name for seat in seats if not seat.learner}
                     return (
-                        "" if {node_id, self._service.node_id} <= voters else "only voters share it"
+                        ""
+                        if {node_id, self._service.node_id} <= voters
+                        else "only voters share the key"
                     )
             except StateError as exc:
-                logger.debug("cannot list the members of etcd: %s", exc)
+                logger.debug("cannot list etcd members: %s", exc)
         return "this node's etcd has no quorum"
 
     def _export(self) -> list[bytes]:
@@ -142,7 +146,7 @@ class KeyExchange:
                 await self._woken.wait()
 
     def _situation(self) -> object:
-        """All that :meth:`_reconcile` depends on and that is cheap to look at."""
+        """Return the cheap inputs of :meth:`_reconcile`, for change detection."""
         return (
             self._service.is_voter(self._service.node_id),
             self._service.voter.running,
@@ -167,7 +171,7 @@ class KeyExchange:
         return settled
 
     async def _reconcile(self) -> bool:
-        """Returns whether nothing is left to do."""
+        """Fetch or delete CA keys to match this node's role; return whether it is in sync."""
         certificates = self._certificates
         if certificates.joined is None:
             return True
@@ -184,7 +188,7 @@ class KeyExchange:
             settled = await self._fetch_keys()
         else:
             settled = not certificates.held_keys() or await self._delete_keys()
-        # A joining host shows its token only to a node whose certificate says that it holds the key.
+        # A joining host sends its token only to a node whose certificate marks it as a holder.
         marked = await trio.to_thread.run_sync(self._is_marked_as_holder)
         if marked != certificates.holds_authority_key:
             await self._renew()
@@ -212,7 +216,7 @@ class KeyExchange:
                 continue
             stored = await trio.to_thread.run_sync(self._store, keys)
             for hash in missing.intersection(stored):
-                logger.info("this voter has received the CA key", extra={"peer": session.node_id})
+                logger.info("received a copy of the CA key", extra={"peer": session.node_id})
                 target = f"authority:{hash[:16]}"
                 await self._security.record("authority.receive", target, source=session.node_id)
             missing -= set(stored)
@@ -226,7 +230,7 @@ class KeyExchange:
         return authority.receive(keys)
 
     async def _delete_keys(self) -> bool:
-        """Only once this node's own etcd agrees, and never the last copy: the CA would be lost."""
+        """Delete this node's CA keys once its etcd member is gone and a voter has a copy."""
         if self._service.voter.seating is not None:
             return False
         issuing = self._certificates.authority_hashes()[0]
@@ -235,7 +239,7 @@ class KeyExchange:
         if not any(answer is not None and issuing in answer.keys for answer in answers.values()):
             return False
         await trio.to_thread.run_sync(key_files.remove_copies, self._service.directory)
-        logger.info("this node no longer votes, and has deleted its copy of the CA key")
+        logger.info("deleted the local copy of the CA key: this node is no longer a voter")
         await self._security.record("authority.delete_copy", f"authority:{issuing[:16]}")
         return True
 
@@ -244,7 +248,7 @@ class KeyExchange:
         return inspection.holds_authority(own)
 
     def _renew_authority(self) -> None:
-        """The CA's own certificate. Later than the first node would renew it, in case that still runs."""
+        """Renew the CA certificate if due, later than the first node would in case it still runs."""
         issuer, joined = self._security.issuer(), self._certificates.joined
         assert joined is not None
         window = min(joined.renew_before, issuer.settings.ca_days * 86400.0 / 3) / 2

@@ -1,7 +1,7 @@
 """Join tokens, issued certificates and revocations as collections that the voters share.
 
-Each holder of the CA key merges them into its files, and publishes what only its files have. Nothing
-is shared while the state is in one node's file, or in an external etcd, where any node could write
+Each CA key holder merges them into its files and publishes the records that only it has. Nothing is
+shared while the state is in one node's file, or in an external etcd, where any node could write
 these records.
 """
 
@@ -47,10 +47,10 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.trust")
 
 POLL_SECONDS: Final = 1.0
-"""Between looks at the files, which the commands change beside the node."""
+"""How often to check the files, which commands modify outside the daemon."""
 RETRY_SECONDS: Final = 3.0
 QUORUM_SECONDS: Final = 5.0
-"""How long a caller waits for the shared state before it goes on without."""
+"""How long a caller waits for the cluster state before continuing without it."""
 
 
 class JoinTokenRecord(SharedRecord):
@@ -125,7 +125,7 @@ def _local(kind: type[R], record: SharedRecord) -> R:
 
 
 def _shared(kind: type[S], local: Record, old: S | None) -> S:
-    """*local* as a record of a collection, with the fields that a newer release has put in *old*."""
+    """Convert *local* to a collection record, keeping a newer release's fields from *old*."""
     fields = local._asdict()
     if isinstance(local, JoinToken):
         fields["hash"] = local.hash.hex()
@@ -134,7 +134,10 @@ def _shared(kind: type[S], local: Record, old: S | None) -> S:
 
 
 class RecordExchange:
-    """*issuers*: the peers that last said that they hold the CA key."""
+    """Syncs the CA's local records with the cluster state.
+
+    *issuers* are the peers that last reported holding the CA key.
+    """
 
     def __init__(
         self, security: Security, network: Network, service: Service, issuers: set[str]
@@ -146,9 +149,9 @@ class RecordExchange:
         self._issuers = issuers
         self._woken = trio.Event()
         self._merging = trio.Lock()
-        self._lookups = LookupLimit("the shared state")
+        self._lookups = LookupLimit("the cluster state")
         self.failure = ""
-        """Why this node's files and the shared state are not merged, unless for lack of a quorum."""
+        """Why the last sync failed, unless the cause was a missing quorum."""
 
     async def run(self) -> None:
         seen: object = None
@@ -175,7 +178,7 @@ class RecordExchange:
         self._woken.set()
 
     def _situation(self) -> object:
-        """Changes whenever there may be something to publish; None while this node shares nothing."""
+        """Return a value that changes when there may be records to publish; None if not sharing."""
         if not self._shares():
             return None
         pki = self._service.directory.pki
@@ -202,7 +205,7 @@ class RecordExchange:
         try:
             await work()
         except (StateError, NetworkError) as exc:
-            logger.debug("the records of the CA are not shared yet: %s", exc)
+            logger.debug("cannot publish the CA records yet: %s", exc)
             return False
         except Exception as exc:
             failure = f"cannot share join tokens and certificates with the voters: {exc}"
@@ -214,15 +217,15 @@ class RecordExchange:
         return True
 
     async def try_publish(self) -> bool:
-        """Whether :meth:`publish` has succeeded in time. If not, it goes on in the background."""
+        """Publish the CA records and return whether that succeeded in time; retried otherwise."""
         with trio.move_on_after(QUORUM_SECONDS):
             return await self._try(self.publish)
         return False
 
-    # --- From the shared state into the files ------------------------------------------------------
+    # --- From the cluster state into the files-----------------------------------------------------
 
     async def merge(self) -> AuthorityRecords | None:
-        """Merge this node's copy of the collections into its files; None if it shares nothing."""
+        """Merge the replicated CA records into the local files; return None if not sharing."""
         if not self._shares():
             return None
         collections = self._service.collections
@@ -239,7 +242,8 @@ class RecordExchange:
             )
         )
         if not votes:
-            # This copy is a peer's word, which must not admit a host or have a certificate revoked.
+            # A non-voter's replica comes from a peer, so it must not admit a host or revoke
+            # anything.
             listed = self._certificates.revocations.current.entries
             certificates = {
                 serial: entry._replace(node_revoked=False)
@@ -255,7 +259,7 @@ class RecordExchange:
         return merge_into_files(self._security.issuer(), shared)
 
     async def fetch_token(self, secret: str, source: str) -> None:
-        """The caller, at the address *source*, is not authenticated yet: so the lookups are limited."""
+        """Fetch an unknown join token from the cluster state, rate-limited by *source* address."""
         id = id_of(secret)
         if id is None or not self._shares() or self._security.join_tokens.find(id):
             return
@@ -266,13 +270,13 @@ class RecordExchange:
                 if record is not None:
                     await self.merge()
         except NovaCronError as exc:
-            logger.debug("the join token %s is not looked up: %s", id, exc)
+            logger.debug("cannot look up join token %s: %s", id, exc)
 
     async def claim_token(self, id: str, node_id: str, key: str) -> None:
         """Use the token up for *key* in the whole cluster, and note that in this node's file.
 
         Raises:
-          JoinTokenError: it was used, was revoked or has expired.
+          JoinTokenError: the token is used, revoked or expired.
           AuthorityUnreachableError: there is no quorum.
         """
         tokens = self._security.join_tokens
@@ -291,17 +295,16 @@ class RecordExchange:
         except StateError as exc:
             raise AuthorityUnreachableError(
                 "cannot use the join token now",
-                why="every voter accepts it, and without a quorum this one cannot tell whether it "
-                "was used",
-                remedy="try again with a quorum, or make a new token on this node",
+                why="without a quorum, this node cannot tell whether another voter has already accepted the token",
+                remedy="retry when the cluster has a quorum, or create a new token on this node",
             ) from exc
         assert record is not None
         await trio.to_thread.run_sync(tokens.merge_blocking, [_local(JoinToken, record)])
 
-    # --- From the files into the shared state ------------------------------------------------------
+    # --- From the files into the cluster state-----------------------------------------------------
 
     async def publish(self, *, tokens: bool = True) -> None:
-        """Merge in both directions. Raises StateError without a quorum."""
+        """Sync the CA records in both directions; raise StateError without a quorum."""
         local = await self.merge()
         if local is None:
             return
@@ -319,7 +322,7 @@ class RecordExchange:
         await put(REVOCATIONS, RevocationRecord, local.revocations, lambda known, own: known or own)
         await put(ROTATION_REPORTS, RotationReportRecord, local.reports, newer_report)
         await self._prune(collections, local)
-        # A published token needs a quorum to be used: no gain while no other node could accept it.
+        # Using a published token needs a quorum, so publish only if another node could accept it.
         others = key_holders(list(local.certificates.values()), self._security.now())
         if tokens and others - {self._certificates.material.node_id}:
             await self._put_tokens(collections, local.tokens)
@@ -345,10 +348,11 @@ class RecordExchange:
         files, changed = self._security.join_tokens, {}
         for id, token in tokens.items():
             if not token.published:
-                # Proves a quorum. Without one the token stays this node's, which can use it alone.
+                # Confirm a quorum. Without one the token stays local, and usable on this node
+                # alone.
                 await collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
                 await trio.to_thread.run_sync(files.begin_publishing_blocking, id)
-            # It may have been used here meanwhile.
+            # The token may have been used on this node in the meantime.
             changed[id] = files.find(id) or token
         await self._put_all(
             collections,
@@ -359,8 +363,10 @@ class RecordExchange:
         )
 
     async def _prune(self, collections: Collections, local: AuthorityRecords) -> None:
-        """Delete the records that have long expired. A merge leaves out no others, but the views may
-        have grown since, so the dates are checked here."""
+        """Delete records that expired over 31 days ago from the cluster state.
+
+        The dates are checked here because the views may have grown since the merge.
+        """
         horizon = self._security.now() - 31 * 86400.0
         certificates = collections.view(CERTIFICATES)
         expired = [serial for serial, one in certificates.items() if one.not_after < horizon]
@@ -383,7 +389,7 @@ class RecordExchange:
     # --- A first node that does not vote -----------------------------------------------------------
 
     async def _hand_to_voter(self, collections: Collections, entries: Mapping[str, Issued]) -> None:
-        """It still issues, and the voters must be able to revoke that."""
+        """Send certificates issued by this non-voter to a voter, so that they can be revoked."""
         view = collections.view(CERTIFICATES)
         unknown = [
             entry
@@ -408,7 +414,7 @@ class RecordExchange:
         return pack(message._replace(proof=proof))
 
     async def take_issued(self, body: bytes) -> bytes:
-        """Handles ``trust.issued``."""
+        """Handle ``trust.issued``: record a certificate issued by a non-voting CA node."""
         if not self._certificates.holds_authority_key:
             raise NotAuthorityError("this node does not hold the CA key")
         await trio.to_thread.run_sync(self._take_entry, unpack(IssuedRecord, body))
@@ -419,5 +425,5 @@ class RecordExchange:
         issuer = self._security.issuer()
         root = issuer.authority.certificate()
         if not inspection.has_signed(root, message.signed_text(), message.proof):
-            raise TrustMessageError("refusing a ledger entry that the CA key has not signed")
+            raise TrustMessageError("rejected a certificate ledger entry not signed by the CA key")
         merge_ledger(issuer, [read_record(Issued, json.loads(message.entry))])

@@ -1,8 +1,7 @@
-"""The two requests of a joined node to a holder of the CA key: renew my certificate, and note how far I
-am in a rotation.
+"""Requests from a joined node to a CA key holder: certificate renewal and rotation reports.
 
-Both are signed with the key of the node's present certificate (proof of possession) and carry nothing
-secret. So a peer may pass one on, once, and a node needs no session with the authority's node.
+Both are signed with the node's current key (proof of possession) and contain no secrets, so a peer
+may forward one once and the node needs no direct session with a holder.
 """
 
 from __future__ import annotations
@@ -36,25 +35,22 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.trust")
 
 ANSWER_TIMEOUT: Final = 20.0
-"""Seconds for a peer's answer, in which it may have to ask another."""
+"""Long enough for the peer to forward the request."""
 PASS_ON_TIMEOUT: Final = 12.0
-"""Seconds for the answer to a request that is passed on; within the other."""
 MOST_ASKED: Final = 8
-"""Peers asked at one attempt."""
 LOOK_EVERY: Final = 60.0
-"""Seconds between looks at the clock, which may be set at any time."""
+"""The wall clock may be stepped at any time."""
 JITTER: Final = 0.1
-"""A renewal is put off by up to this share of its window: a cluster that was set up in one
-hour is not renewed in one."""
+"""Share of the renewal window to delay by, so that nodes set up together renew at different times.
+"""
 RETRY: Final = RetryPolicy(delay=30.0, factor=2.0, max_delay=3600.0, jitter=0.25, reset_after=0.0)
-"""A renewal has thirty days, and a peer that comes back is asked at once."""
+"""Slow, since the renewal window is thirty days and a reconnecting peer is tried at once."""
 REPORT_RETRY: Final = RetryPolicy(
     delay=1.0, factor=2.0, max_delay=60.0, jitter=0.25, reset_after=0.0
 )
 """Quicker, since an operator waits for the report in ``novacron pki rotate status``."""
 SETTLING: Final = 5.0
-"""Seconds a report waits for the node's peers to have new certificates too. A peer that takes longer
-shows as behind in the rotation status itself."""
+"""How long a report waits for peers to renew too. Slower peers show in the rotation status."""
 
 NEW_KEY_SECONDS: Final = 15.0
 ETCD_RESTART_SECONDS: Final = 120.0
@@ -63,8 +59,11 @@ Proven = TypeVar("Proven", Sign, Report)
 
 
 class AuthorityRequests:
-    """*issuers*: ids of nodes that are known to hold the authority's key, to be asked first.
-    *etcd_lags*: whether this node's etcd does not trust a new CA yet."""
+    """Sends, serves and forwards certificate renewals and CA rotation reports.
+
+    *issuers* are the known CA key holders, which are tried first. *etcd_lags* returns whether the
+    local etcd has yet to trust a new CA.
+    """
 
     def __init__(
         self, security: Security, network: Network, issuers: set[str], etcd_lags: Callable[[], bool]
@@ -83,12 +82,12 @@ class AuthorityRequests:
     # --- For this node --------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """A peer has come, or the trust bundle has changed: try now whatever is due."""
+        """Retry pending work now, after a peer connected or the trust bundle changed."""
         self._met.set()
         self._met = trio.Event()
 
     async def keep_renewed(self) -> None:
-        """Renew whenever it is due, until cancelled. Returns where the node has not joined."""
+        """Renew the node certificate whenever due; return at once if the node has not joined."""
         backoff = Backoff(RETRY, random)
         spread, serial = random(), ""
         while (joined := self._security.certificates.joined) is not None:
@@ -96,7 +95,7 @@ class AuthorityRequests:
             if material.serial != serial:
                 serial, spread = material.serial, random()
                 backoff = Backoff(RETRY, random)
-            met = self._met  # Now: what happens during a renewal that fails must count too.
+            met = self._met  # Read first, so that a wake-up during a failing renewal is not lost.
             due = joined.due(material)
             if due > 0:
                 due += spread * JITTER * max(0.0, material.not_after - due)
@@ -106,7 +105,7 @@ class AuthorityRequests:
                 try:
                     await self.renew()
                 except NovaCronError as exc:
-                    logger.warning("the node's certificate is not renewed yet: %s", exc)
+                    logger.warning("certificate renewal failed, will retry: %s", exc)
                     wait = backoff.next_delay(trio.current_time())
                 else:
                     continue
@@ -117,16 +116,16 @@ class AuthorityRequests:
         """Have a peer issue a new certificate, and take it into use.
 
         Raises:
-          RenewalError: no peer did; says what each has answered.
+          RenewalError: no peer issued one; includes each peer's response.
           NotAuthorityError: this node has not joined.
-          StorageFailedError: the disk refuses.
+          StorageFailedError: the certificate cannot be written.
         """
         async with self._asking:
             joined = self._security.certificates.joined
             if joined is None:
                 raise NotAuthorityError(
-                    "no certificate is asked for",
-                    why="this node has not joined another's authority",
+                    "cannot request a certificate",
+                    why="this node has not joined another node's CA",
                 )
             self.attempts += 1
             try:
@@ -156,10 +155,9 @@ class AuthorityRequests:
             await self._security.renew_certificate(force=False)
             return
         raise RenewalError(
-            "the node's certificate is not renewed",
+            "cannot renew the node certificate",
             why="; ".join(answers) if answers else "there is no session with any other node",
-            remedy="see that a node with the CA key runs and can be reached, by way of network.seeds; "
-            "once the certificate has expired this node has to join again",
+            remedy="check that a node with the CA key is running and reachable through network.seeds; if the certificate expires, this node must join again",
             key="network.seeds",
         )
 
@@ -169,26 +167,25 @@ class AuthorityRequests:
         return sessions[:MOST_ASKED]
 
     def health(self) -> Health | None:
-        """None while nothing is amiss."""
+        """Return a degraded status if renewal is failing and overdue, otherwise None."""
         joined = self._security.certificates.joined
         if joined is None or not self.failure:
             return None
         material = self._security.certificates.material
         due, now = joined.due(material), self._security.now()
-        # Right after it is due, a node that is down for maintenance is no news.
+        # Early in the renewal window, a CA node that is down for maintenance is harmless.
         if due > 0 and now < due + (material.not_after - due) / 2:
             return None
         return Health(
             HealthState.DEGRADED,
-            f"the certificate, which ends at {documents.to_text(material.not_after)}, is not renewed: "
-            f"{self.failure}",
+            f"cannot renew the node certificate, which expires at {documents.to_text(material.not_after)}: {self.failure}",
         )
 
     async def keep_reporting(self, unsettled: Callable[[], bool]) -> None:
         """Report each new trust bundle and certificate during a rotation, until cancelled.
 
         Args:
-          unsettled: Whether a session of this node still rests on the old authority.
+          unsettled: Whether any session still depends on the old CA.
         """
         backoff, reported = Backoff(REPORT_RETRY, random), (0, "")
         while True:
@@ -210,8 +207,11 @@ class AuthorityRequests:
                     await changed.wait()
 
     async def _wait_until_ready(self) -> None:
-        """The operator goes on when all have reported. By then a voter should have the new key, and its
-        etcd must trust the new CA: it does not accept the handover, and the quorum would be lost."""
+        """Wait until this voter has the new CA key and its etcd trusts the new CA.
+
+        The operator proceeds once all nodes report. etcd rejects the handover certificate, so
+        reporting earlier could cost the quorum.
+        """
         certificates = self._security.certificates
         with trio.move_on_after(NEW_KEY_SECONDS):
             trusted = len(certificates.authority_hashes())
@@ -222,7 +222,7 @@ class AuthorityRequests:
                 await trio.sleep(0.1)
 
     async def _report(self, path: Path, number: int) -> bool:
-        # Holders pass reports to each other through the shared state.
+        # Holders exchange reports through the cluster state.
         here = self._security.certificates.holds_authority_key
         for session in [None] if here else self._candidates():
             try:
@@ -233,22 +233,22 @@ class AuthorityRequests:
                     await session.request(REPORT, pack(report), within=ANSWER_TIMEOUT)
                 return True
             except NovaCronError as exc:
-                logger.debug("the rotation status is not reported yet: %s", exc)
+                logger.debug("cannot report the CA rotation status yet: %s", exc)
         return False
 
     # --- For others -----------------------------------------------------------------------------
 
     async def answer(self, method: str, source: PeerSession, body: bytes) -> bytes:
-        """Handle ``trust.sign`` or ``trust.report``, or pass it on to the authority's node."""
+        """Handle ``trust.sign`` or ``trust.report``, or forward it to a CA key holder."""
         message = unpack(Sign, body) if method == SIGN else unpack(Report, body)
         if self._security.certificates.holds_authority_key:
             if isinstance(message, Sign):
                 return await trio.to_thread.run_sync(self._issue, message)
             return await trio.to_thread.run_sync(self._note, message)
-        why = "this node does not hold the authority's key"
+        why = "this node does not hold the CA key"
         if message.passed_on:
             raise NotAuthorityError(why)
-        why += ", and has no session with the one that does"
+        why += " and is not connected to a node that does"
         body = pack(message._replace(passed_on=True))
         for session in self._candidates():
             if session.node_id in self._issuers and session.node_id != source.node_id:
@@ -259,13 +259,15 @@ class AuthorityRequests:
         raise (RenewalError if method == SIGN else NotAuthorityError)(why)
 
     def _sender(self, message: Sign | Report) -> PeerIdentity:
-        """Verify the proof of possession; returns the node that made *message*."""
+        """Verify the signature on *message* and return the identity of its sender."""
         from novacron.security.pki.inspection import has_signed, load_der
 
-        # Chain, dates, revocation: a node that may not open a session is not heard here either.
+        # Apply the same chain, validity and revocation checks as for opening a session.
         peer = self._security.certificates.identify(message.certificate)
         if not has_signed(load_der(message.certificate), message.signed_text(), message.proof):
-            raise RequestRefusedError(f"it is not signed by the key of node {peer.node_id}")
+            raise RequestRefusedError(
+                f"the request is not signed by the key of node {peer.node_id}"
+            )
         return peer
 
     def _issue(self, sign: Sign) -> bytes:
@@ -273,7 +275,7 @@ class AuthorityRequests:
             peer = self._sender(sign)
             grant = self._security.issuer().renew(peer.node_id, peer.serial, sign.request)
         except NovaCronError as exc:
-            # A session carries the first part of an error alone.
+            # A session transmits only an error's `what`.
             raise RequestRefusedError(exc.why or exc.what) from exc
         return pack(Signed(grant.certificate.encode(), list(grant.left_out)))
 
@@ -283,7 +285,7 @@ class AuthorityRequests:
         peer, issuer = self._sender(report), self._security.issuer()
         bundle = issuer.authority.bundle()
         if bundle is None or report.number > bundle.number:
-            raise RequestRefusedError(f"there is no list of authorities {report.number} yet")
+            raise RequestRefusedError(f"CA bundle {report.number} does not exist yet")
         if bundle.stage != SETTLED:
             found = NodeReport(report.number, peer.authority, self._security.now())
             issuing = self._security.certificates.authority_hashes()[0]
@@ -292,7 +294,7 @@ class AuthorityRequests:
 
 
 def _prove(kind: type[Proven], content: Any, path: Path) -> Proven:
-    """A message with *content*, signed with the key and certificate in the file *path*."""
+    """Build a message with *content*, signed with the key and certificate in *path*."""
     from cryptography.hazmat.primitives.serialization import Encoding
 
     from novacron.security.pki.inspection import load_certificates, load_private_key, sign
@@ -305,7 +307,7 @@ def _prove(kind: type[Proven], content: Any, path: Path) -> Proven:
 
 
 def _prepare(joined: JoinedMaterial, key: bytes) -> tuple[Sign, bytes]:
-    """A request for a fresh key, or for the *key* of an attempt whose answer was lost."""
+    """Build a signed CSR for a new key, or for *key* if the last response was lost."""
     from novacron.security.pki.inspection import load_private_key, new_key, private_bytes
     from novacron.security.pki.requests import make_request
 
