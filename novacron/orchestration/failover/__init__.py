@@ -1,1 +1,1 @@
-"""Machines that start again on another node when theirs is lost, and never run twice."""
+"""Fail-over: restarts the VMs of a lost node on other nodes, with fencing against double starts."""

@@ -7,12 +7,12 @@ from typing import Protocol
 
 
 class Hosted(Protocol):
-    """The machines of this node."""
+    """The local VMs, as the fail-over engine sees them."""
 
     def ids(self) -> Collection[str]: ...
 
     def marked(self) -> Collection[str]:
-        """Those that another node may have taken whenever this one was away: durably on record."""
+        """Return the ids of the VMs that are durably marked as open to takeover by other nodes."""
         ...
 
     async def mark(self, id: str) -> None: ...
@@ -20,44 +20,49 @@ class Hosted(Protocol):
     async def unmark(self, id: str) -> None: ...
 
     def busy(self, id: str) -> bool:
-        """Whether a task works on what others would have to know of it."""
+        """Return whether a running task is changing the VM's spec."""
         ...
 
     def description(self, id: str) -> bytes | None:
-        """The description from which another node can start the machine; None: it stays with this one."""
+        """Return the spec that another node needs to start the VM, or None if it cannot fail over."""
         ...
 
     def runs(self, id: str) -> bool: ...
 
     async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
-        """Have those that run stopped at *until*, and go on before. Returns those that can be."""
+        """Arm the watchdog to freeze the running VMs at *until*; return the ids that it covers.
+
+        Frozen VMs resume if *until* is in the future. None disarms the watchdog.
+        """
         ...
 
     async def ranks(
         self, described: Mapping[str, bytes], lost: Collection[str]
     ) -> Mapping[str, int | str]:
-        """Which choice this node is for each machine, 0 for the best, or why it cannot have it."""
+        """Return this node's placement rank for each VM (0 is best), or why it cannot run the VM."""
         ...
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
-        """Have it on record here, marked. *lost*: id of the node that it is taken from."""
+        """Register and mark a VM that is taken over from the node with the id *lost*."""
         ...
 
     async def run(self, id: str) -> None:
-        """Start it if it is to run. Raises NovaCronError: it does not run here."""
+        """Start the VM if it should be running. Raises NovaCronError if it cannot start here."""
         ...
 
     async def drop(self, id: str) -> None:
-        """End it at once, and forget it but for its disks: another node has it."""
+        """Kill and unregister a VM that another node now owns, keeping its disks."""
         ...
 
     def noticed(
         self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
     ) -> None:
-        """These nodes are *lost*; the *doubtful* ones may be, and nothing is taken from them. The
-        *removed* ones are no members any more, and their silence is no news."""
+        """Report which nodes are lost, and which may be lost but keep their VMs (*doubtful*).
+
+        Missing heartbeats of *removed* nodes are expected and not reported.
+        """
         ...
 
     def paused(self, *, away: bool) -> None:
-        """Those that are marked stand still since this moment, or go on again."""
+        """Report that the marked VMs are now frozen (*away*) or have resumed."""
         ...

@@ -1,4 +1,4 @@
-"""Decides a node's next step for one machine, from its own records and the shared state."""
+"""Decides a node's next fail-over step for a VM from local records and the cluster state."""
 
 from __future__ import annotations
 
@@ -8,34 +8,33 @@ from typing import Final, Literal
 from novacron.record import Record
 
 TURN: Final = 2.0
-"""Seconds that the best node for a machine has to take it, before the next one may."""
+"""How long a node has to take a VM over before the next-ranked node may."""
 AGAIN: Final = 10.0
-"""Seconds before a node tries a machine again that it could not run; doubled each time."""
+"""Initial delay before retrying a VM that failed to start here; doubles with each failure."""
 LONGEST_AGAIN: Final = 600.0
 
 Step = Literal["none", "claim", "describe", "release", "adopt", "yield", "take"]
 
 
 class Seen(Record):
-    """One machine, as one node sees it."""
+    """One node's view of a VM's fail-over state."""
 
     owner: str | None
-    """Id of the node that may run it; empty: any that can may take it; None: it is not shared."""
+    """Id of the owner node; empty if any node may take the VM over; None if it is unclaimed."""
     here: bool
-    """Whether this node has it on record."""
+    """Whether the VM is registered on this node."""
     busy: bool = False
-    """Whether a task here works on what others would have to know."""
+    """Whether a local task is changing the VM's spec."""
     protected: bool = False
-    """Whether it is to start elsewhere if this node is lost, and can."""
+    """Whether fail-over is enabled and possible."""
     described: bool = False
-    """Whether what the nodes share of it is what this node has on record."""
+    """Whether the spec in the cluster state matches the local one."""
 
 
 def step(own: str, seen: Seen, lost: Collection[str]) -> Step:
-    """The next step of the node *own*, which has confirmed that it owns the machines on record as its own.
+    """Return the next fail-over step for a VM on the node *own*, whose lease is confirmed.
 
-    Args:
-      lost: Ids of nodes that have stopped what they own.
+    *lost* holds the ids of the nodes that have been fenced.
     """
     if seen.busy:
         return "none"
@@ -43,7 +42,7 @@ def step(own: str, seen: Seen, lost: Collection[str]) -> Step:
         return "claim" if seen.protected else "none"
     if seen.owner == own:
         if not seen.here:
-            # It was taken, or is in the records of a disk that is gone.
+            # The takeover was interrupted, or the disk with the local records was lost.
             return "adopt"
         if not seen.protected:
             return "release"
@@ -54,11 +53,13 @@ def step(own: str, seen: Seen, lost: Collection[str]) -> Step:
 
 
 def may_try(rank: int, waited: float) -> bool:
-    """Whether the node that is number *rank* for a machine may take it, *waited* seconds after it could be
-    taken. Nodes do not see the same at the same time: two may be the first, and one of them is faster."""
+    """Return whether a node of this *rank* has *waited* enough seconds to take a VM over.
+
+    Views differ between nodes, so two may both rank first; the faster one wins.
+    """
     return waited >= rank * TURN
 
 
 def pause(failures: int) -> float:
-    """Seconds before a node tries a machine again after so many *failures*."""
+    """Return the delay before retrying a VM that has failed to start *failures* times."""
     return min(LONGEST_AGAIN, AGAIN * 2.0 ** min(failures - 1, 10)) if failures else 0.0

@@ -1,7 +1,7 @@
-"""One node's part in it: it shares which machines are its own and what they are, and takes those of lost nodes.
+"""The fail-over engine: publishes this node's VMs and takes over those of lost nodes.
 
-Whatever the shared state says, a machine runs here only for as long as this node's heartbeats are confirmed:
-the launcher stops it at the end of that term, also when nobody here is left to do so.
+A VM runs here only while this node's heartbeats are confirmed, whatever the cluster state says: the
+launcher freezes it when the lease expires, even if the node has died.
 """
 
 from __future__ import annotations
@@ -31,18 +31,16 @@ log = logging.getLogger("novacron.failover")
 Result = TypeVar("Result")
 
 OWNER: Final = "vm/owner/"
-"""Before the id of each machine that is to survive its node: who may run it."""
+"""Followed by a fail-over VM's id; names the node that may run the VM."""
 DESCRIPTION: Final = "vm/description/"
-"""And what it is, for whoever has to start it."""
 TAKEN: Final = "vm/taken/"
-"""Before the id of a lost node, and of each machine that was taken from it: who may have let go of it since, so
-that no other record tells that node when it is back."""
+"""Followed by the ids of a lost node and of a VM taken from it. The new owner may release the VM,
+which leaves no other record for the lost node to find when it returns."""
 SURVEY: Final = 10.0
-"""Seconds between two looks at who owns what while no node is lost."""
+"""Interval between reads of the owner records while no node is lost."""
 TEND_ALL_SECONDS: Final = EVERY
-"""Between two passes over all VMs: a change of the voters or of the owners has no event."""
+"""Interval between passes over all VMs: changes of voters or owners raise no event."""
 RETRY: Final = 0.5
-"""Seconds after a heartbeat without an answer."""
 FAREWELL_SECONDS: Final = 4.0
 """Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
 
@@ -52,12 +50,12 @@ async def _never(id: str) -> bool:
 
 
 class Failover:
-    """
+    """Holds this node's lease on its VMs and takes over the VMs of lost nodes.
+
     Args:
-      node: This one's id.
-      why_not: Why the cluster cannot do without a node now; empty: it can.
-      removed: Ids of the nodes that were removed from the cluster.
-      vm_has_left: Whether another node has a newer record of the VM with that id.
+      why_not: Returns why the cluster cannot tolerate a node loss now; empty if it can.
+      removed: Returns the ids of the nodes that were removed from the cluster.
+      vm_has_left: Returns whether another node has a newer record of the VM with that id.
     """
 
     def __init__(
@@ -82,26 +80,26 @@ class Failover:
         self._reclaim = Reclaim(store, node, hosted, OWNER, now, vm_has_left)
         self._vm_has_left = vm_has_left
         self._owned: dict[str, Revision] = {}
-        """The machines that this node may run during its term, with their fencing tokens."""
+        """Fencing tokens of the VMs that this node may run while it holds its lease."""
         self._others: dict[str, Owner] = {}
-        """Who owned the rest when that was looked at last."""
+        """Owners of all other VMs, as last read."""
         self._described: dict[str, bytes] = {}
         self._doubt = True
-        """Whether others may have taken some of it."""
+        """Whether other nodes may have taken over VMs of this node."""
         self._away = False
         self._free: dict[str, float] = {}
-        """Since when a machine can be taken."""
+        """When each VM became available for takeover."""
         self._failed: dict[str, tuple[int, float]] = {}
-        """How often a machine did not start here, and until when it is left to others."""
+        """Per VM: the number of failed starts here, and the time of the next attempt."""
         self.refusals: dict[str, str] = {}
-        """Why this node cannot have a machine that could be taken."""
+        """Why this node cannot run each VM that is available for takeover."""
         self._pulse = trio.Lock()
         self._has_left = False
         self._farewell_ended = False
         self._turn = trio.Lock()
-        """Held while changing which machines this node owns."""
+        """Held while changing which VMs this node owns."""
         self._watching = trio.Lock()
-        """Held while updating the launcher: what is told last counts."""
+        """Serialises watchdog updates, because the last one wins."""
         self._settled = trio.Event()
         self._wanted = trio.Event()
         self._changed: set[str] = set()
@@ -109,13 +107,13 @@ class Failover:
         self._surveyed = float("-inf")
         self._nursery: trio.Nursery | None = None
 
-    # --- The term ----------------------------------------------------------------------------------
+    # --- Lease --- ----------------------------------------------------------------------------------
 
     def _fenced(self) -> None:
         self._doubt = True
 
     def holds(self) -> bool:
-        """Whether this node may run what it owns."""
+        """Return whether this node holds a confirmed lease to run its VMs."""
         return not self._doubt and self._heart.term.left(self._now()) > 0
 
     def _until(self) -> float:
@@ -123,38 +121,37 @@ class Failover:
         return now + self._heart.term.left(now)
 
     def deadline(self, id: str, name: str) -> float | None:
-        """Until when the machine may run here, in seconds of CLOCK_BOOTTIME; None: nobody else may have it.
+        """Return when the VM's lease expires (CLOCK_BOOTTIME seconds), or None if it needs none.
 
-        Raises VmUnavailableError: another node may run it.
+        Raises VmUnavailableError if another node may be running the VM.
         """
         if id not in self._hosted.marked():
             return None
         if not self.holds() or id not in self._owned:
             raise VmUnavailableError(
-                f"{name} may run on another node by now",
+                f"{name} may be running on another node",
                 why="this node cannot reach a quorum"
                 if id in self._owned or self._doubt
-                else "another node has taken it, or is about to",
-                remedy="`novacron cluster status` says who keeps that state; `novacron vm list` shows where "
-                "the machine is",
+                else "another node has taken the VM over, or is about to",
+                remedy="check the voters with `novacron cluster status`, and find the VM with `novacron vm list`",
             )
         return self._until()
 
     def exposed(self, id: str) -> str:
-        """Why no other node would take the machine now; empty: one would."""
+        """Return why the VM cannot fail over now, or an empty string if it can."""
         if id not in self._owned:
-            return "a task works on it; otherwise restart it to enable fail-over"
+            return "a task is running on the VM; if none is, restart the VM to enable fail-over"
         return "" if self.holds() else "this node cannot reach a quorum"
 
     async def settled(self, id: str) -> None:
-        """Return once it is known whether the machine is this node's."""
+        """Wait until this node has confirmed or given up its ownership of the VM."""
         while id in self._hosted.marked() and not (self.holds() and id in self._owned):
             await self._settled.wait()
 
     async def shared(self, id: str, name: str) -> None:
-        """Return once a node that takes the machine would have it as it is now.
+        """Wait until the VM's current spec is in the cluster state.
 
-        Raises VmUnavailableError: nobody has confirmed that.
+        Raises VmUnavailableError if no quorum confirms the write.
         """
 
         def pending() -> bool:
@@ -167,13 +164,13 @@ class Failover:
                 await self._tended.park()
             return
         raise VmUnavailableError(
-            f"{name} is changed on this node alone, and another that takes it over has it as it was",
+            f"the change to {name} is saved only on this node and would be lost in a fail-over",
             why="this node cannot reach a quorum",
-            remedy=f"when `novacron cluster status` names a leader again, see `novacron vm show {name}`",
+            remedy=f"wait until `novacron cluster status` shows a leader, then check `novacron vm show {name}`",
         )
 
     async def beat(self) -> None:
-        """Renew the term. Raises StateError: nobody has confirmed that."""
+        """Send a heartbeat to renew the lease. Raises StateError if no quorum confirms it."""
         async with self._pulse:
             if self._has_left:
                 return
@@ -194,12 +191,12 @@ class Failover:
             await self._hosted.watch(list(self._owned), self._until())
 
     async def _unwatch(self, id: str) -> None:
-        """One that is not owned any more: what was on its way for it has come when this is done."""
+        """Disarm the watchdog of a VM that is no longer owned, after any update in flight."""
         async with self._watching:
             await self._hosted.watch([id], None)
 
     async def _confirm(self) -> None:
-        """See what is this node's. Behind a heartbeat nobody takes any of it."""
+        """Find out which VMs this node still owns. Call after a heartbeat, which blocks takeovers."""
         taken = await self._store.list(f"{TAKEN}{self._node}/")
         await self._survey()
         failures: list[NovaCronError] = []
@@ -209,7 +206,7 @@ class Failover:
         if failures:
             raise failures[0]
         for id in set(self._hosted.marked()) - self._owned.keys() - self._others.keys():
-            # It was cut off between the mark and what it was made for.
+            # The node was interrupted between marking the VM and claiming it.
             await self._unwatch(id)
             await self._hosted.unmark(id)
         self._doubt = False
@@ -234,13 +231,13 @@ class Failover:
             self._away = away
             self._hosted.paused(away=away)
 
-    # --- Life --------------------------------------------------------------------------------------
+    # --- Lifecycle---------------------------------------------------------------------------------
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(keep_running, "watch for lost nodes", self._look_out)
-            nursery.start_soon(keep_running, "share VMs", self._tend_always)
+            nursery.start_soon(keep_running, "publish fail-over VMs", self._tend_always)
             failure = ""
             while True:
                 began = trio.current_time()
@@ -250,14 +247,14 @@ class Failover:
                     failure, pause = "", EVERY
                 except NovaCronError as exc:
                     if str(exc) != failure:
-                        log.warning("no heartbeat of this node is confirmed: %s", exc)
+                        log.warning("cannot renew this node's lease: %s", exc)
                     failure, pause = str(exc), RETRY
                 if self._heart.term.left(self._now()) <= 0:
                     self._tell_away(away=True)
                 await trio.sleep_until(began + pause)
 
     def changed(self, ids: Collection[str] | None = None) -> None:
-        """These local VMs changed; None: any may have."""
+        """Schedule the changed local VMs for reconciliation; None means all of them."""
         self._changed.update(self._hosted.ids() if ids is None else ids)
         self._wanted.set()
 
@@ -281,18 +278,18 @@ class Failover:
                 await trio.sleep(RETRY / 5)
 
     async def leave(self) -> None:
-        """The node stops, and is to be back soon: its VMs run on meanwhile. Harmless when repeated."""
+        """Extend the lease before a planned shutdown, so that the VMs keep running. Idempotent."""
         if self._farewell_ended or not self.holds() or not self._owned:
             return
         self._has_left = True
-        failure = "no quorum answered"
+        failure = "cannot reach a quorum"
         with trio.move_on_after(FAREWELL_SECONDS):
             while failure:
                 try:
                     async with self._pulse:
                         await self._heart.beat(AWAY)
                     if self._doubt:
-                        failure = "they may have taken its VMs already"
+                        failure = "they may already have taken over this node's VMs"
                         break
                     await self._watch()
                     failure = ""
@@ -301,24 +298,24 @@ class Failover:
                     await trio.sleep(RETRY)
         self._farewell_ended = True
         if failure:
-            log.warning("other nodes were not told that this one will be back: %s", failure)
+            log.warning("cannot notify other nodes of the planned shutdown: %s", failure)
         else:
-            log.info("machines here are left alone by other nodes for %g s", AWAY)
+            log.info("fail-over of this node's VMs is suspended for %g s", AWAY)
 
-    # --- Machines of this node -----------------------------------------------------------------------
+    # --- Local VMs --------- -----------------------------------------------------------------------
 
     async def tend(self, ids: Collection[str]) -> None:
-        """Share what is new here, and let go of what others have."""
+        """Publish changes to local VMs, and drop the VMs that other nodes own."""
         for id in ids:
             try:
                 await self._tend(id)
             except StateError as exc:
-                log.debug("machines are not shared now: %s", exc)
+                log.debug("cannot publish VM specs for fail-over: %s", exc)
                 return
             except NovaCronError as exc:
-                log.warning("a machine is not shared with other nodes: %s", exc, extra={"vm": id})
+                log.warning("cannot publish VM spec for fail-over: %s", exc, extra={"vm": id})
             except Exception:
-                log.exception("cannot share a VM with other nodes", extra={"vm": id})
+                log.exception("cannot publish VM spec for fail-over", extra={"vm": id})
 
     async def _tend(self, id: str) -> None:
         described, owner = self._hosted.description(id), self._others.get(id)
@@ -352,7 +349,7 @@ class Failover:
             if not self.holds() or self._hosted.busy(id) or id not in self._hosted.ids():
                 return
             if self._hosted.runs(id) and not await self._hosted.watch([id], self._until()):
-                # It would outlive its watchdog: from its next start on.
+                # The process has no watchdog, so fail-over applies from the VM's next start.
                 return
             await self._hosted.mark(id)
             description = Put(DESCRIPTION + id, described)
@@ -366,7 +363,7 @@ class Failover:
     async def _describe(self, id: str, described: bytes) -> None:
         async with self._turn:
             token = self._owned.get(id)
-            # Without an answer it may be either.
+            # If the write gets no response, either version may be stored.
             self._described.pop(id, None)
             description = Put(DESCRIPTION + id, described)
             if token is not None and await self._surely(
@@ -375,7 +372,7 @@ class Failover:
                 self._described[id] = described
 
     async def _yield(self, id: str) -> None:
-        """It is another node's, as after its records here were put back to an older copy."""
+        """Drop a VM that another node owns, e.g. after local records were restored from a backup."""
         async with self._turn:
             owner = await self._owners.find(id)
             if owner is None:
@@ -384,9 +381,9 @@ class Failover:
                 await self._hosted.drop(id)
 
     async def let_go(self, id: str, name: str) -> None:
-        """Have no other node take the machine from here on. Harmless where none would.
+        """Withdraw the VM from fail-over, so that no other node takes it over. Idempotent.
 
-        Raises VmUnavailableError, StateError: one may have done so.
+        Raises VmUnavailableError or StateError if a node may already have taken it over.
         """
         if id not in self._hosted.marked():
             return
@@ -401,7 +398,7 @@ class Failover:
             await self._hosted.unmark(id)
 
     async def _surely(self, change: Callable[[], Awaitable[Result]]) -> Result:
-        """The outcome of *change*. Where that is not known, or it was refused, it is looked up anew."""
+        """Apply an ownership change; if it fails or is refused, flag ownership for a recheck."""
         found = None
         try:
             found = await change()
@@ -411,20 +408,20 @@ class Failover:
                 self._doubt = True
 
     async def _find_again(self, id: str) -> None:
-        """One that was taken before this node ended, or that its records have lost."""
+        """Register a VM that this node owns but has no record of, e.g. after a crash mid-takeover."""
         entry = await self._store.get(DESCRIPTION + id)
         async with self._turn:
             if entry is not None and id in self._owned and id not in self._hosted.ids():
                 await self._adopt(id, entry.value, NOBODY)
 
-    # --- Machines of others --------------------------------------------------------------------------
+    # --- VMs of other nodes --------------------------------------------------------------------------
 
     async def current_owners(self) -> dict[str, str]:
-        """The id of the node that owns each fail-over VM; empty: any may take it. Raises StateError."""
+        """Return each fail-over VM's owner node id (empty if unowned). Raises StateError."""
         return {id: owner.node for id, owner in (await self._owners.all()).items()}
 
     def other_owners(self) -> set[str]:
-        """Ids of the other nodes that own a fail-over VM."""
+        """Return the ids of the other nodes that own a fail-over VM."""
         return {owner.node for owner in self._others.values()}
 
     async def _look_out(self) -> None:
@@ -433,12 +430,12 @@ class Failover:
                 try:
                     await self.rescue()
                 except NovaCronError as exc:
-                    # A gap: what was counted so far does not count.
-                    log.debug("other nodes are not seen: %s", exc)
+                    # The gap resets the failure detector's timers.
+                    log.debug("cannot read the heartbeats of other nodes: %s", exc)
             await trio.sleep(self.lookout.pause())
 
     async def rescue(self) -> None:
-        """Look at the other nodes, and take what is for this one to run."""
+        """Check for lost nodes, and take over those of their VMs that should run here."""
         await self.lookout.look()
         lost = self.lookout.lost() - {self._node}
         self._hosted.noticed(lost, self.lookout.doubtful(), self._removed())
@@ -476,7 +473,7 @@ class Failover:
 
     def _refuse(self, id: str, why: str) -> None:
         if self.refusals.get(id) != why:
-            log.warning("a machine of a lost node cannot run here: %s", why, extra={"vm": id})
+            log.warning("cannot take over VM from a lost node: %s", why, extra={"vm": id})
         self.refusals[id] = why
 
     async def _take(self, id: str, owner: Owner, described: bytes) -> None:
@@ -488,7 +485,7 @@ class Failover:
         async with self._turn:
             if not self.holds():
                 return
-            # Where that node gave it up itself it knows.
+            # A node that gave the VM up itself needs no takeover record.
             taken = Put(f"{TAKEN}{owner.node}/{id}", self._node.encode())
             also = (taken,) if owner.node != NOBODY else ()
             token = await self._owners.take(id, owner, fence, *also)
@@ -501,7 +498,8 @@ class Failover:
     async def _adopt(self, id: str, described: bytes, lost: str) -> None:
         assert self._nursery is not None
         if lost == NOBODY:
-            # It has not come straight from the lost node, whose copy may still hold the locks of its disks.
+            # The VM came via another node, but the lost node's process may still hold its disk
+            # locks.
             taken = [one for one in (await self._store.list(TAKEN)).entries if one.key.endswith(id)]
             if taken:
                 lost = max(taken, key=lambda one: one.revision).key.split("/")[-2]
@@ -513,7 +511,7 @@ class Failover:
             self._nursery.start_soon(self._run, id)
 
     async def _run(self, id: str) -> None:
-        """It is saved once it runs, and not before."""
+        """Start a VM that was taken over, or leave it to other nodes if the start fails."""
         try:
             await self._hosted.run(id)
             self._failed.pop(id, None)
@@ -524,7 +522,7 @@ class Failover:
             log.exception("cannot start a VM that was taken over", extra={"vm": id})
 
     async def _give_up(self, id: str, why: NovaCronError) -> None:
-        """Leave a machine that does not run here to the next node."""
+        """Release a VM that cannot run here, so that the next node can take it over."""
         failures = self._failed.get(id, (0, 0.0))[0] + 1
         self._failed[id] = failures, self._now() + pause(failures)
         self._refuse(id, str(why))
@@ -536,4 +534,4 @@ class Failover:
                 await self._hosted.drop(id)
             await self._surely(partial(self._owners.hand_over, id, token, NOBODY))
         except NovaCronError as exc:
-            log.warning("no other node was told of a machine that does not run here: %s", exc)
+            log.warning("cannot release a VM that failed to start here to other nodes: %s", exc)

@@ -1,4 +1,4 @@
-"""The fence of a node in a cluster: VMs that other nodes may take run only while this one holds their lease."""
+"""Fencing in a cluster: a fail-over VM runs only while this node holds its lease."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from novacron.vm.spec import Stored, Vm
 from novacron.vm.storage.pools import Pools
 
 MARK: Final = "shared_vm"
-"""The kind of the records that name VMs which other nodes may take."""
+"""Kind of the host records that mark a VM as open to takeover by other nodes."""
 QUORUM_WAIT_SECONDS: Final = 20.0
 """How long a task waits to learn whether this node owns its VM."""
 
@@ -32,8 +32,10 @@ def mark_record(id: str) -> Put:
 
 
 class ClusterFence:
-    """Implements :class:`novacron.orchestration.vms.fence.Fence`. Until the node has reached the shared
-    state there is no engine, and no marked VM may start."""
+    """Implements :class:`novacron.orchestration.vms.fence.Fence` for a node in a cluster.
+
+    Until the node reaches the cluster state there is no engine, and no marked VM may start.
+    """
 
     def __init__(
         self,
@@ -47,19 +49,19 @@ class ClusterFence:
         self._pools = pools
         self._replication = replication
         self.marked: set[str] = set()
-        """Ids of the VMs that other nodes may take."""
+        """Ids of the VMs that other nodes may take over."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
         self.ownership: Ownership | None = None
         """Set before any VM is started."""
 
     async def open(self) -> None:
-        """Raises DatabaseError."""
-        # By the keys: a VM whose mark is damaged may still run on another node.
+        """Load the fail-over marks. Raises DatabaseError."""
+        # Read only the keys: a VM with a corrupt mark may still be running on another node.
         self.marked = await self._records.ids(MARK)
 
     def connect(self, engine: Failover) -> None:
-        """The node has reached the shared state."""
+        """Attach the fail-over engine once the node has reached the cluster state."""
         self.engine = engine
         self._connected.set()
 
@@ -76,9 +78,9 @@ class ClusterFence:
             return self.engine.deadline(id, name)
         if id in self.marked:
             raise VmUnavailableError(
-                f"{name} may run on another node by now",
-                why="this node has not reached a quorum since it was started",
-                remedy="`novacron cluster status` lists the voters",
+                f"{name} may be running on another node",
+                why="this node has not reached a quorum since it started",
+                remedy="check the voters with `novacron cluster status`",
             )
         return None
 
@@ -107,9 +109,9 @@ class ClusterFence:
         if why := obstacle(vm, self._inventory.images, self._pools.all()):
             return why
         if vm.replicate_seconds and not self._replication.get(vm.id).holder:
-            return "no other node has a replica of it yet"
+            return "no other node has a replica of the VM yet"
         if self.engine is None:
-            return "this node knows no other"
+            return "this node is not connected to a cluster"
         return self.engine.why_not() or self.engine.exposed(vm.id)
 
     def replica(self, vm: Vm) -> JsonObject | None:

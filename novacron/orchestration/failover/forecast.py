@@ -1,7 +1,7 @@
-"""What the loss of a node would mean for its VMs, by the capacity that the other nodes have now.
+"""Predicts where a node's VMs would restart if it were lost, given the current free capacity.
 
-Each node says what it lacks for a VM, such as a pool or a bridge. The node that is asked then places the VMs
-one after the other, as a fail-over does.
+Each node reports what it lacks for a VM, such as a pool or a bridge. The coordinating node then
+places the VMs one by one, as a fail-over does.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ OBSTACLES_SECONDS: Final = 2 * PATIENCE
 
 class ObstaclesRequest(PeerMessage):
     nodes: tuple[str, ...] = ()
-    """Only for the VMs of the nodes with these ids; empty: of all."""
+    """Ids of the nodes whose VMs to check; empty for all nodes."""
 
 
 class Obstacles(PeerMessage):
     by_vm: dict[str, str] = {}  # noqa: RUF012
-    """Why the node could not take a VM with fail-over even if it had room, by id."""
+    """By VM id: why the node could not take the VM over even with free capacity."""
     for_all: str = ""
-    """Why it could take none."""
+    """Why the node cannot take over any VM."""
 
 
 OBSTACLES: Final = PeerCall("vm.obstacles", ObstaclesRequest, Obstacles)
@@ -66,15 +66,15 @@ class Survivor(Record):
 
 class Outcome(Record):
     node: str = ""
-    """The name of the node that would take the VM."""
+    """Name of the node that would take the VM over."""
     why: str = ""
-    """Why none would."""
+    """Why no node would."""
 
 
 class Forecast:
-    """
-    Args:
-      refusals: Gives the reasons why this node has failed to take VMs, by id.
+    """Simulates node losses to predict which VMs would fail over, and where to.
+
+    *refusals* returns why this node has failed to take VMs over, by VM id.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class Forecast:
         OBSTACLES.serve(self._peers, self._obstacles)
 
     async def losses(self, voters: Mapping[str, bool]) -> list[JsonObject]:
-        """The loss of each node that is up. *voters*: whether each serves, by id."""
+        """Simulate the loss of each node that is up. *voters* maps voter ids to their health."""
         survivors = await self.survivors(await self._neighbours.look(), ())
         found = []
         for lost in sorted(survivors, key=lambda one: one.status.name.lower()):
@@ -143,13 +143,13 @@ class Forecast:
     async def survivors(
         self, neighbours: Sequence[Neighbour], lost: Collection[str]
     ) -> list[Survivor]:
-        """This node and those that answer, with what they lack for the VMs of the nodes *lost*, or of all."""
+        """Return the reachable nodes, with what each lacks for the VMs of *lost* (empty: all)."""
         request = ObstaclesRequest(nodes=tuple(lost))
         up = [one for one in neighbours if one.state == "answers"]
         answers: dict[str, Obstacles] = {}
 
         async def ask(node: str) -> None:
-            answers[node] = Obstacles(for_all="it does not answer")
+            answers[node] = Obstacles(for_all="node is unreachable")
             with contextlib.suppress(NovaCronError), trio.move_on_after(OBSTACLES_SECONDS):
                 try:
                     answers[node] = await OBSTACLES.call(self._peers, node, request)
@@ -173,7 +173,7 @@ class Forecast:
     async def place(
         self, vms: Sequence[JsonObject], survivors: Sequence[Survivor]
     ) -> dict[str, Outcome]:
-        """Where each of *vms*, as they are listed, would go; by id."""
+        """Return the node on which each of the listed VMs would restart, by VM id."""
         if not vms:
             return {}
         hosts = await fleet((host_of(one.status, one.vms) for one in survivors), self._fill_to)
@@ -190,7 +190,7 @@ class Forecast:
                 found[id] = Outcome(why=STOPPED_REPLICA)
                 continue
             if vm.get("replica"):
-                # Only its holder can run it, and does so even if it is cordoned.
+                # Only the replica's holder can run the VM, and does so even if cordoned.
                 able = [one for one in survivors if one.status.name == vm["replica"]["node"]]
                 order, excluded = [one.status.id for one in able], {}
                 for node in order:
@@ -205,7 +205,7 @@ class Forecast:
                 or excluded.get(one.status.id)
                 or one.obstacles.by_vm.get(id)
                 or (
-                    "a port that it publishes is in use"
+                    "a port that the VM publishes is in use"
                     if wanted_ports & ports[one.status.id]
                     else ""
                 )
@@ -218,7 +218,11 @@ class Forecast:
                 found[id] = Outcome(node=names[target])
             else:
                 why = "; ".join(sorted(f"{names[node]}: {why}" for node, why in reasons.items()))
-                nobody = "no node with its replica" if vm.get("replica") else "no other node"
+                nobody = (
+                    "no node with its replica"
+                    if vm.get("no node with a replica")
+                    else "no other node"
+                )
                 found[id] = Outcome(why=why or f"{nobody} is up")
         return found
 
@@ -227,12 +231,12 @@ class Forecast:
     async def _obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
         engine = self._fence.engine
         if engine is None:
-            return Obstacles(for_all="it has not reached the shared state")
+            return Obstacles(for_all="node is not connected to the cluster state")
         if why := engine.why_not():
             return Obstacles(for_all=why)
         status = await self._host.status()
         if not status.has_qemu:
-            return Obstacles(for_all="it has no QEMU")
+            return Obstacles(for_all="QEMU is not installed")
         records = {
             id: record
             for id, record in self._catalog.view().items()
@@ -256,13 +260,13 @@ class Forecast:
     async def _obstacle(
         self, record: VmRecord, own_features: Set[str], known: dict[tuple[str, ...], str]
     ) -> str:
-        """*known*: the answers about pools and images so far, which most VMs have in common."""
+        """Return why this node cannot run the VM, if so. *known* caches pool and image checks."""
         vm = record.vm()
         self._admission.check_host(vm)
         if record.replicated:
             return ""
         if lacks := features(vm.cpu_model) - own_features:
-            return f"its CPUs lack {', '.join(sorted(lacks))}"
+            return f"the host CPU lacks {', '.join(sorted(lacks))}"
         images = {image.id: image for image in record.boot_images()}
         files = [(image.pool, image_file(image)) for image in images.values()]
         files += [(one.pool, one.file) for one in vm.disks if one.kind == "cdrom" and one.file]
@@ -273,16 +277,16 @@ class Forecast:
         for name, id in record.pool_ids.items():
             pool, stamp = self._pools.get(name), record.pool_stamps.get(name, "")
             if id and self._pools.status(pool).id != id:
-                return f"its pool {name} has another identity than on {record.node_name}"
+                return f"pool {name} has a different identity than on {record.node_name}"
             key = name, record.node, stamp
             if stamp and key not in known:
                 known[key] = await self._proofs.doubt(pool, record.node, stamp)
             if known.get(key):
-                return f"its pool {name} seems to be a copy: {known[key]}"
+                return f"pool {name} appears to be a copy: {known[key]}"
         for name, file in files:
             if (name, file) not in known:
                 there = await driver_for(self._pools, name).exists(file)
-                known[name, file] = "" if there else f"its pool {name} lacks the image {file}"
+                known[name, file] = "" if there else f"pool {name} lacks the image {file}"
             if known[name, file]:
                 return known[name, file]
         return ""

@@ -1,4 +1,4 @@
-"""The machines of this node, as :mod:`novacron.orchestration.failover.engine` deals with them."""
+"""The local VMs, as :mod:`novacron.orchestration.failover.engine` sees them."""
 
 from __future__ import annotations
 
@@ -39,29 +39,28 @@ from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 log = logging.getLogger("novacron.failover")
 
 POWER: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
-"""Tasks that change nothing of what a machine is."""
+"""Task kinds that do not change a VM's spec."""
 GONE: Final = 5.0
-"""Seconds that a killed process is waited for."""
-STANDS_STILL: Final = "this node cannot reach a quorum, and another may run the VM by now"
-STOPPED_REPLICA: Final = "it is stopped, and its replica lacks its snapshots and last writes"
+STANDS_STILL: Final = "this node cannot reach a quorum, and another node may be running the VM"
+STOPPED_REPLICA: Final = "the VM is stopped, and its replica lacks its snapshots and latest writes"
 NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
 
 
 class Description(Stored):
-    """The description from which another node can start a machine."""
+    """The spec from which another node can start a VM."""
 
     machine: Vm
     images: tuple[Image, ...] = ()
     holder: str = ""
-    """Id of the node that has its replica. Others may have older ones."""
+    """Id of the node with the current replica. Other nodes may have older ones."""
     newer_holder: str = ""
-    """Stands for :attr:`holder` while the spec is newer than the first: a release without spec versions
-    starts any VM whose replica it holds, whatever the VM's labels say."""
+    """Replaces :attr:`holder` for spec versions after the first: a release without spec versions
+    starts any VM whose replica it holds, regardless of the VM's labels."""
     pool_ids: dict[str, str] = Field(default_factory=dict)
-    """The identity of each shared pool that holds its files. Earlier releases state none."""
+    """Identity of each shared pool that holds the VM's files. Earlier releases omit this."""
     pool_stamps: dict[str, str] = Field(default_factory=dict)
-    """The stamp of each on :attr:`node`, which is the id of the VM's node."""
+    """Stamp of each pool as seen on :attr:`node`, the id of the VM's node."""
     node: str = ""
 
     def encode(self) -> bytes:
@@ -77,7 +76,7 @@ class Description(Stored):
 
     @classmethod
     def decode(cls, body: bytes) -> Description:
-        """Raises VmUnavailableError."""
+        """Parse a published VM spec. Raises VmUnavailableError if it is invalid."""
         try:
             found = cls.model_validate_json(body)
         except ValidationError as exc:
@@ -131,10 +130,10 @@ class HostedMachines:
         self._promoting: set[str] = set()
         self._fill_to = settings.fill_to
         self._noticed: dict[str, str] = {}
-        """Nodes that do not beat, and what is made of that."""
+        """Last reported state of each node whose heartbeats are missing."""
         self._starts = trio.CapacityLimiter(settings.parallel_starts)
 
-    # --- As they are -------------------------------------------------------------------------------
+    # --- Queries --- -------------------------------------------------------------------------------
 
     def ids(self) -> Collection[str]:
         return self._inventory.machines.keys()
@@ -184,7 +183,7 @@ class HostedMachines:
     async def unmark(self, id: str) -> None:
         await self._fence.unmark(id)
 
-    # --- Running and not ---------------------------------------------------------------------------
+    # --- Power state --- ---------------------------------------------------------------------------
 
     async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
         running = [id for id in ids if self.runs(id)]
@@ -201,13 +200,12 @@ class HostedMachines:
             name = self._catalog.name_of(node)
             self._events.publish("node", node, name, state=state)
             if state == "lost":
-                log.warning("a node is lost: its machines start on others", extra={"peer": name})
+                log.warning("node lost: its VMs fail over to other nodes", extra={"peer": name})
             elif state == "back":
-                log.info("a node that was lost is back", extra={"peer": name})
+                log.info("lost node is back online", extra={"peer": name})
             else:
                 log.error(
-                    "a node is silent, and too many others are as well: nothing is taken from it. If it is off "
-                    "for good: novacron node remove %s",
+                    "node sends no heartbeats, but fail-over is suspended because too many others are also silent; if it is permanently down, run: novacron node remove %s",
                     name,
                     extra={"peer": name},
                 )
@@ -242,7 +240,7 @@ class HostedMachines:
 
     async def _record(self, described: Description, lost: str, replica_at: float | None) -> None:
         vm = described.machine
-        # A node whose clock is ahead may have taken it since it was described, and failed to start it.
+        # A node whose clock is ahead may have taken the VM over since, and failed to start it.
         record = self._catalog.view().get(vm.id)
         generation = max(vm.current_generation(), record.generation if record else 0)
         update: dict[str, object] = {"generation": next_generation(generation)}
@@ -254,12 +252,10 @@ class HostedMachines:
         vm = vm.model_copy(update=update)
         await self.install(described.model_copy(update={"machine": vm}), marked=True)
         if lost:
-            log.warning(
-                "a machine of a lost node is taken over from %s", name, extra={"vm": vm.name}
-            )
+            log.warning("taking over VM from lost node %s", name, extra={"vm": vm.name})
 
     async def install(self, described: Description, *, marked: bool) -> None:
-        """Put another node's VM on record here. *marked*: as one that others may take."""
+        """Register another node's VM on this node; *marked* leaves it open to takeover."""
         machine, id = described.machine, described.machine.id
         changes: list[Change] = [mark_record(id)] if marked else []
         update: dict[str, object] = {"move": None, "restart_needed": False}
@@ -278,9 +274,9 @@ class HostedMachines:
         self._inventory.cache(machine)
 
     def _image(self, image: Image) -> tuple[Image, list[Change]]:
-        """The same image here, and what puts it on record where it is not."""
+        """Return the local record of an image, and the changes that create it if it is missing."""
         images = self._inventory.images
-        # Not another copy of its content: one in a local pool would end the VM's fail-over.
+        # Match by id, not content: a copy in a local pool would disable the VM's fail-over.
         if image.id in images:
             return images[image.id], []
         if any(one.name.lower() == image.name.lower() for one in images.values()):
@@ -298,18 +294,16 @@ class HostedMachines:
         except NovaCronError as exc:
             if not machine.replicate_seconds:
                 raise
-            # No other node has its disks: it stays here, for its policy or its operator to start it.
-            self._power.last_exit[id] = f"it did not start from its replica: {exc}"
-            log.error(
-                "a machine does not start from its replica: %s", exc, extra={"vm": machine.name}
-            )
+            # No other node has the disks, so leave the VM here for its restart policy or operator.
+            self._power.last_exit[id] = f"failed to start from its replica: {exc}"
+            log.error("cannot start VM from its replica: %s", exc, extra={"vm": machine.name})
             return
         if machine.taken is not None:
             self._events.publish(
                 "vm", id, machine.name, state="running", taken_from=machine.taken.node_name
             )
             log.warning(
-                "a machine runs here since %s is lost",
+                "VM restarted on this node after the loss of %s",
                 machine.taken.node_name,
                 extra={"vm": machine.name},
             )
@@ -318,23 +312,25 @@ class HostedMachines:
         machine = self._inventory.machines.get(id)
         guest = self._power.guests.get(id)
         if guest is not None:
-            # At once: it must not write out what it holds.
+            # Kill it at once, so that it cannot flush cached writes.
             await guest.kill()
         if machine is not None and machine.replicate_seconds:
             await self._replication.superseded(machine)
-        # Without a record nobody starts it again.
+        # Without a record, nothing restarts the VM.
         await self._inventory.drop(id)
         if guest is not None:
-            # Killed it writes nothing, also where a disk that hangs keeps it from ending.
+            # A killed process writes nothing, even if a hung disk keeps it from exiting.
             with trio.move_on_after(GONE):
                 await guest.settled.wait()
         await self.unmark(id)
         directory = self._hypervisor.directory(id)
         await trio.to_thread.run_sync(lambda: shutil.rmtree(directory, ignore_errors=True))
         if machine is not None:
-            log.warning("a machine is given up: another node has it", extra={"vm": machine.name})
+            log.warning(
+                "VM removed from this node: another node owns it", extra={"vm": machine.name}
+            )
 
-    # --- Machines of others ------------------------------------------------------------------------
+    # --- VMs of other nodes ------------------------------------------------------------------------
 
     async def ranks(
         self, described: Mapping[str, bytes], lost: Collection[str]
@@ -363,10 +359,10 @@ class HostedMachines:
             decision = decided.decide(need._replace(amounts={**need.amounts, **mounted}))
             order = [candidate.host.id for candidate in decision.candidates]
             if order:
-                # Or all would go to the same node, whether they fit there together or not.
+                # Reserve the capacity, or all VMs would go to one node whether they fit or not.
                 decided.put(need, decided.index(order[0]))
             if own.id not in order:
-                found[id] = decision.excluded.get(own.id, "another node is better for it")
+                found[id] = decision.excluded.get(own.id, "another node is a better fit")
                 continue
             try:
                 await self.check(machine, runs=runs)
@@ -379,11 +375,11 @@ class HostedMachines:
         return found
 
     async def _rank_replicated(self, described: Description) -> int | str:
-        """One node alone can run it, which therefore does so even if it is cordoned."""
+        """Rank this node for a replicated VM: only the replica's holder runs it, even cordoned."""
         if described.machine.wanted != "running":
             return STOPPED_REPLICA
         if described.holder != self._neighbours.own.id:
-            return "its replica is on another node" if described.holder else "it has no replica"
+            return "the replica is on another node" if described.holder else "no replica exists"
         try:
             async with self._replication.replica_store.held(described.machine) as (machine, _):
                 await self.check(machine, runs=True)
@@ -392,23 +388,23 @@ class HostedMachines:
         return 0
 
     async def check(self, machine: Vm, *, runs: bool) -> None:
-        """Raises NovaCronError: it cannot be here."""
+        """Raise NovaCronError if this node cannot host the VM."""
         await self._admission.admit(machine, Purpose.FAIL_OVER, runs=runs)
 
     async def check_storage(self, described: Description) -> None:
-        """Raises VmUnavailableError: a pool is absent here, or is not the one that the VM's node had."""
+        """Raise VmUnavailableError if a pool is missing here or differs from the VM's node's."""
         vm = described.machine
         names = transfer.owned_pools(vm)
         await self._pools.require_present(names)
         why = ""
         for name, id in described.pool_ids.items():
             if id and name in names and self._pools.status(self._pools.get(name)).id != id:
-                why = f"the pool {name} has another identity here than on the VM's node"
+                why = f"pool {name} has a different identity here than on the VM's node"
         if not why and (missing := await transfer.missing_volume(self._pools, vm, names)):
             why = f"the pool {missing.pool} lacks {missing.name}"
         if why:
             raise VmUnavailableError(
-                f"{vm.name} cannot run here",
+                f"{vm.name} cannot run on this node",
                 why=why,
                 remedy="mount the same storage on all nodes; `novacron pool` shows each identity",
             )
@@ -417,8 +413,8 @@ class HostedMachines:
                 continue
             if doubt := await self._proofs.doubt(self._pools.get(name), described.node, stamp):
                 raise VmUnavailableError(
-                    f"{vm.name} cannot run here",
-                    why=f"the pool {name} seems to be a copy of that on the VM's node: {doubt}",
+                    f"{vm.name} cannot run on this node",
+                    why=f"pool {name} appears to be a copy of the pool on the VM's node: {doubt}",
                     remedy=f"mount the same storage; to use it as it is: novacron pool accept {name}",
                 )
 

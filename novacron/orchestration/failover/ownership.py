@@ -1,8 +1,9 @@
-"""Keeps this node off the VMs that have gone to another node while it was away.
+"""Stops this node from running VMs that moved to another node while it was unavailable.
 
-That happens when a VM is recovered elsewhere, or when the data directory is restored from a backup. A newer
-record of another node blocks the VM at once. The VM is given up only on proof: a takeover, or that node's word.
-VMs that other nodes may take by fail-over are left to :mod:`novacron.orchestration.failover.engine`.
+That happens when a VM is recovered elsewhere or the data directory is restored from a backup. A
+newer record from another node blocks the VM at once, but the VM is dropped only on proof: a
+takeover record, or that node's confirmation. :mod:`novacron.orchestration.failover.engine` handles
+fail-over VMs.
 """
 
 from __future__ import annotations
@@ -33,10 +34,11 @@ STATE_WAIT_SECONDS: Final = 20.0
 
 
 class Ownership:
-    """
+    """Detects and drops local VMs that another node now owns.
+
     Args:
-      marked: Gives the ids of the VMs that the fail-over engine decides about.
-      drop: Kills a VM and forgets it, without touching a shared pool.
+      marked: Returns the ids of the VMs that the fail-over engine manages.
+      drop: Kills and unregisters a VM without touching a shared pool.
     """
 
     def __init__(
@@ -64,17 +66,17 @@ class Ownership:
     def open(self) -> None:
         self._state_deadline = trio.current_time() + STATE_WAIT_SECONDS
 
-    # --- Asking ------------------------------------------------------------------------------------
+    # --- Queries-----------------------------------------------------------------------------------
 
     def is_superseded(self, vm: Vm) -> bool:
-        """By this node's copy of the shared state alone."""
+        """Return whether the cached cluster state shows a newer owner of the VM."""
         return bool(self._takeover(vm) or self._newer(vm, self._catalog.view().get(vm.id)))
 
     async def confirm(self, id: str, *, starting: bool) -> None:
-        """Raises VmConflictError: the VM has gone to another node.
+        """Raise VmConflictError if the VM has moved to another node.
 
-        With *starting* it also raises VmError if the pool cannot tell. Other work goes on then: it cannot
-        change that pool either, and a VM must be possible to stop.
+        With *starting*, also raise VmError if the pool's record is unreadable. Other operations
+        proceed: they cannot write to that pool either, and stopping a VM must remain possible.
         """
         vm = self._inventory.machines.get(id)
         if vm is None or _is_migrating(vm):
@@ -91,13 +93,15 @@ class Ownership:
             self._suspect(id)
             raise VmConflictError(
                 f"{vm.name} is no longer on this node",
-                why=f"it has gone to {node_name} since this node's record was saved",
-                remedy=f"this node forgets it once it reaches {node_name}. If that is gone for good: "
-                f"novacron vm recover {vm.name} --on NODE",
+                why=f"the VM moved to {node_name} after this node's record was saved",
+                remedy=f"wait until this node reaches {node_name} and drops its record; if {node_name} is permanently lost, run: novacron vm recover {vm.name} --on NODE",
             )
 
     async def _check_replica_unused(self, vm: Vm) -> None:
-        """No shared pool tells of its recovery, so without a quorum the peers are asked."""
+        """Raise VmConflictError if a peer has recovered the VM from its replica.
+
+        No shared pool records such a recovery, so without a quorum the peers are queried.
+        """
         with trio.move_on_at(self._state_deadline):
             await self._catalog.wait_synchronized()
         if self._catalog.is_synchronized() or vm.id in self._marked():
@@ -107,12 +111,12 @@ class Ownership:
             if listed and listed.get("taken_from") == self._neighbours.own.name:
                 raise VmConflictError(
                     f"{vm.name} is no longer on this node",
-                    why=f"it was recovered on {one.node.name} from its replica",
-                    remedy="this node moves its copy to the trash once it reaches a quorum",
+                    why=f"the VM was recovered on {one.node.name} from its replica",
+                    remedy="restore the quorum; this node then moves its copy to the trash",
                 )
 
     async def successor(self, id: str) -> str:
-        """The name of the node that a VM of this node has gone to; else empty. Raises VmError."""
+        """Return the name of the node that a local VM has moved to, if any. Raises VmError."""
         vm = self._inventory.machines.get(id)
         if vm is None or _is_migrating(vm):
             return ""
@@ -120,8 +124,10 @@ class Ownership:
         return newer.node_name if newer else ""
 
     async def has_left(self, id: str) -> bool:
-        """Whether another node has had the VM since, for one that the fail-over engine is about to claim:
-        the other node would then give up its newer copy. Raises StateError."""
+        """Return whether another node has a newer record of the VM. Raises StateError.
+
+        Checked before a fail-over claim, which would make that node drop its newer copy.
+        """
         collections = self._catalog.collections
         if collections is None or (vm := self._inventory.machines.get(id)) is None:
             return False
@@ -159,7 +165,7 @@ class Ownership:
             record = in_pool[-1] if in_pool else None
         return self._newer(self._inventory.machines.get(vm.id, vm), record)
 
-    # --- Giving VMs up -----------------------------------------------------------------------------
+    # --- Dropping VMs - -----------------------------------------------------------------------------
 
     async def run(self) -> None:
         for vm in self._inventory.machines.values():
@@ -172,7 +178,7 @@ class Ownership:
                 for id in list(self._suspects):
                     self._suspects.discard(id)
                     decided = False
-                    with contained("give up a VM that another node has", id):
+                    with contained("drop a VM that another node owns", id):
                         decided = await self._decide(id)
                     if not decided:
                         self._suspects.add(id)
@@ -209,7 +215,7 @@ class Ownership:
         self._wanted.set()
 
     async def _decide(self, id: str) -> bool:
-        """False: it cannot be told yet whose VM it is."""
+        """Drop the VM if another node owns it. Return False if the owner is still unknown."""
         vm = self._inventory.machines.get(id)
         if vm is not None and self._takeover(vm):
             await self.give_up(id)
@@ -240,7 +246,7 @@ class Ownership:
             and newer.missing
             and any(one.node.id == newer.node for one in others)
         ):
-            # That node has lost it to one of an older release, which counts no generations.
+            # That node lost the VM to a node of an older release, which has no generations.
             await self._inventory.update(vm.id, generation=newer.generation + 1)
             return True
         return False
@@ -263,5 +269,5 @@ class Ownership:
 
 
 def _is_migrating(vm: Vm) -> bool:
-    """The migration then decides whose it is."""
+    """Return whether a migration is in progress, which then decides the VM's owner."""
     return vm.move is not None and vm.move.state != "arrived"

@@ -1,7 +1,8 @@
-"""Decides who runs a fail-over VM when the shared state that named its owner is lost.
+"""Decides which node runs a fail-over VM after the cluster state was lost.
 
-After a fail-over two nodes have the VM on record, until the first one returns. A new state names no owner,
-so each would take the VM for its own. A node recognises such a state by its missing heartbeat.
+After a fail-over, two nodes have a record of the VM until the lost one returns. A new cluster state
+names no owner, so both would claim it. A node recognises a new state by the absence of its own
+heartbeat.
 """
 
 from __future__ import annotations
@@ -19,17 +20,16 @@ from novacron.orchestration.failover.contract import Hosted
 log = logging.getLogger("novacron.failover")
 
 RECLAIMED: Final = "vm/reclaimed/"
-"""Before the id of each VM of the lost state: the node that came first. It stays, because the owner record
-is deleted during tasks, and the other node may return at any time."""
+"""Followed by a VM's id; names the first node to reclaim it. Never deleted, because the owner
+record is deleted during tasks and the other node may return at any time."""
 HEAD_START_SECONDS: Final = 10.0
-"""For the nodes whose VMs still run, frozen: theirs are the current copies."""
+"""Priority for nodes whose VMs are frozen but still running: theirs are the current copies."""
 
 
 class Reclaim:
-    """
-    Args:
-      owner_prefix: Of the keys that name the owner of each VM.
-      vm_has_left: Whether another node has a newer record of the VM with that id.
+    """Reclaims this node's fail-over VMs in a new cluster state.
+
+    *vm_has_left* returns whether another node has a newer record of the VM with that id.
     """
 
     def __init__(
@@ -50,8 +50,11 @@ class Reclaim:
         self._waiting_since: float | None = None
 
     async def check(self) -> None:
-        """Call before a heartbeat without a lease. Raises StateError: this node must not send one yet."""
-        # No longer than a heartbeat takes: the caller also reports that VMs are frozen.
+        """Reclaim local VMs if the cluster state is new. Call before a heartbeat without a lease.
+
+        Raises StateError if this node must not send the heartbeat yet.
+        """
+        # Wait at most one heartbeat interval: the caller also reports frozen VMs.
         if not self._hosted.ids() or await self._store.get(BEATS + self._node, within=EVERY):
             return
         owners = (await self._store.list(self._owner_prefix)).entries
@@ -76,8 +79,8 @@ class Reclaim:
         if await self._store.get(key) is None:
             await self._store.put(key, b"")
         raise StateAwayError(
-            "the fail-over VMs of this node do not run",
-            why="the shared state is not the one that recorded their owners",
+            "cannot run this node's fail-over VMs",
+            why="the current cluster state is not the one that recorded their owners",
             remedy="connect this node to the other voters; if their state is lost: novacron cluster "
             "recover --start-over",
         )
@@ -87,7 +90,7 @@ class Reclaim:
             self._waiting_since = self._now()
         if self._now() - self._waiting_since < HEAD_START_SECONDS:
             raise StateAwayError(
-                "the fail-over VMs of this node do not run yet",
+                "cannot run this node's fail-over VMs yet",
                 why="the cluster has started over, and nodes with running VMs reclaim theirs first",
             )
 
