@@ -2,7 +2,7 @@
 
 To add a command, name its module in :data:`COMMANDS`; ``storage/pool.py`` is a short example.
 ``actions`` builds its parser, ``client`` calls an operation of :mod:`novacron.api.operations`,
-and ``output`` prints the answer.
+and ``output`` prints the response.
 
 Only the module of the command that was asked for is imported: ``novacron version`` must not pay
 for what ``novacron audit`` needs.
@@ -71,7 +71,7 @@ COMMANDS = {
     "proto": "help",
     "completion": "completion",
 }
-"""Command to the module of this package whose ``register(subparsers)`` adds it."""
+"""Maps each command to the module whose ``register(subparsers)`` adds it."""
 
 DEFAULT_ACTIONS = {
     "context": "list",
@@ -87,26 +87,26 @@ DEFAULT_ACTIONS = {
     "node": "capacity",
     "cluster": "status",
 }
-"""Command to the action that is meant when none is named."""
+"""The action that each command runs when none is given."""
 
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
-"""Names that other programs have for the actions of virtual machines and images."""
+"""Aliases for the actions of ``vm``, ``image`` and ``context``."""
 
 _BEFORE_COMMANDS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
-"""Prefixes of the options that choose a configuration; they may stand before the command as well."""
+"""Prefixes of the configuration options, which may also precede the command."""
 
 EXIT_INTERRUPTED = 130
-"""128 + SIGINT, as shells say it."""
+"""128 + SIGINT, by shell convention."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command *argv* (``sys.argv[1:]`` when None); returns the exit status."""
+    """Run the command line *argv* (default: ``sys.argv[1:]``) and return the exit status."""
     if "_ARGCOMPLETE" in os.environ:
         from novacron.cli.completion import complete
 
         complete()
     if argv is None:
-        # What is imported stays, and looking for garbage in it takes a tenth of most commands' time.
+        # Imported objects are never freed, and scanning them takes a tenth of most commands' time.
         gc.set_threshold(100_000)
         atexit.register(gc.freeze)
         os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")  # as a boot does
@@ -124,10 +124,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         except SystemExit:  # argparse has printed its message already.
             return exits.USAGE
     if arguments[:1] == ["help"]:
-        # Also with options before it, which say nothing here.
+        # Leading options are irrelevant to help.
         arguments = [*(one for one in arguments[1:] if not one.startswith("-")), "--help"]
     if arguments[:1] == ["boot"] and not _inspects_boot(arguments):
-        # Not parsed here: the node's own options are the node's business.
+        # The node parses its own options.
         return become_node([*leading, *arguments[1:]])
 
     from novacron.cli.parser import build_parser
@@ -156,7 +156,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return exits.CONFIG if invalid else exits.FAILED
     except KeyboardInterrupt:
         if sys.stderr.isatty():
-            print(file=sys.stderr)  # Behind the terminal's ^C.
+            print(file=sys.stderr)  # End the line after the terminal's ^C.
         return EXIT_INTERRUPTED
 
 
@@ -166,7 +166,7 @@ def _run(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str])
     from novacron.cli.context_file import check_local
     from novacron.cli.parser import add_leading
 
-    # First: leading options give every command a `context`.
+    # Before add_leading(), which gives every command a `context`.
     args.asks_node = dispatch.asks_node(args)
     add_leading(args, leading)
     # The admin service gets commands that were checked already.
@@ -176,7 +176,7 @@ def _run(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str])
 
 
 def _inspects_boot(arguments: Sequence[str]) -> bool:
-    """Whether ``boot`` only looks at the node, and so needs the node's rights like other commands."""
+    """Return whether ``boot`` only inspects the node (--check, --plan or --analyze)."""
     return any(word.partition("=")[0] in ("--check", "--plan", "--analyze") for word in arguments)
 
 
@@ -190,5 +190,5 @@ def _parse_inspection(options: Sequence[str]) -> argparse.Namespace:
 
 
 def become_node(options: Sequence[str]) -> int:
-    """Replace this process by the node's, so that signals and the service manager reach it."""
+    """Replace this process with the node, so that signals and systemd reach it directly."""
     os.execv(sys.executable, [sys.executable, "-m", "novacron.boot", *options])

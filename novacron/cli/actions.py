@@ -22,7 +22,7 @@ def add_group(
     examples: Examples,
     files: Mapping[str, str] | None = None,
 ) -> Subparsers:
-    """A command that has actions; returns where they are added."""
+    """Add a command that has subcommands, and return its subparsers."""
     parser = add_node_action(subparsers, name, None, help, description, examples, files=files)
     return parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
@@ -37,7 +37,7 @@ def add_node_action(
     exit_codes: Mapping[str, str] | None = None,
     files: Mapping[str, str] | None = None,
 ) -> argparse.ArgumentParser:
-    """A command or action that calls *run*. :func:`add_shared_options` adds the choice of a node."""
+    """Add a subcommand that calls *run*; :func:`add_shared_options` adds node selection."""
     parser = actions.add_parser(
         name,
         help=help,
@@ -50,10 +50,10 @@ def add_node_action(
 
 
 def add_shared_options(actions: Subparsers, *, passed_on: bool = True) -> None:
-    """Give all *actions* the options that say which node to ask, behind their own.
+    """Add the node selection options to every subcommand in *actions*, after its own.
 
     Args:
-      passed_on: Whether the node that is asked may be told to pass it on to another one.
+      forwardable: Whether to offer ``--node``, which forwards the request to another node.
     """
     for parser in actions.choices.values():
         if parser.get_default("run") is not None:
@@ -61,32 +61,32 @@ def add_shared_options(actions: Subparsers, *, passed_on: bool = True) -> None:
 
 
 def add_asking_options(parser: argparse.ArgumentParser, *, passed_on: bool = True) -> None:
-    """The same for one command."""
+    """Add the node selection and configuration options to one command."""
     if passed_on:
         parser.add_argument(
             "--node",
             dest="at_node",
             metavar="NODE",
-            help="have it done by this node of the cluster, by name or id",
+            help="run on this cluster node (name or id)",
         )
     add_node_options(parser)
     add_configuration_options(parser)
 
 
 def add_task_options(parser: argparse.ArgumentParser) -> None:
-    """Options of a command that starts a task."""
+    """Add ``--no-wait`` and ``--quiet`` to a command that starts a task."""
     parser.add_argument(
-        "--no-wait", action="store_true", help="print the task's id and leave the rest to the node"
+        "--no-wait", action="store_true", help="print the task id and exit without waiting"
     )
     add_quiet_option(parser)
 
 
 def add_quiet_option(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-q", "--quiet", action="store_true", help="print nothing but errors")
+    parser.add_argument("-q", "--quiet", action="store_true", help="print only errors")
 
 
 def part(text: str) -> str:
-    """*text* as a part of a path, whatever was typed: the node judges it."""
+    """Percent-encode *text* as one URL path segment; the node validates it."""
     from urllib.parse import quote
 
     return quote(text, safe="") or "-"

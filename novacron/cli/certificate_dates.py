@@ -1,4 +1,4 @@
-"""Whose fault it is when a node's certificate is refused for its dates: a clock's, or its own."""
+"""Diagnoses an expired or not yet valid node certificate, including clock skew."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NO_CHECK_TIME = 0x200000
 _CLOCK_TOLERANCE_SECONDS = 60
 
 COMPARE_CLOCKS = (
-    "compare the clocks of both hosts (timedatectl); if they are right, run `novacron certificate "
+    "compare the clocks of both hosts (timedatectl); if they are correct, run `novacron certificate "
     "show` on the node and see the runbook expired-certificate"
 )
 
@@ -24,10 +24,10 @@ COMPARE_CLOCKS = (
 def diagnose(
     context: ssl.SSLContext, connect: Callable[[], http.client.HTTPConnection], target: str
 ) -> tuple[str, str] | None:
-    """Cause and remedy; None if the node does not tell.
+    """Return the cause and remedy of a certificate date error, or None if probing fails.
 
-    *connect* uses *context*, which from now on checks all but the dates. No token is sent: only a
-    request for *target*, whose response has the node's time.
+    *connect* uses *context*, whose date check this disables. No token is sent, only a request for
+    *target*, whose response carries the node's time.
     """
     context.verify_flags |= _NO_CHECK_TIME
     try:
@@ -49,20 +49,20 @@ def diagnose(
 
 
 def explain(start: float, end: float, now: float, node_time: float | None) -> tuple[str, str]:
-    """Cause and remedy for a certificate that is valid from *start* to *end*."""
+    """Return the cause and remedy of rejecting a certificate valid from *start* to *end*."""
     if start <= now <= end:
-        dates = "the certificate of its CA has expired or is not yet valid"
+        dates = "the CA certificate has expired or is not yet valid"
     elif now < start:
-        dates = f"its certificate is not yet valid: it begins at {utc(start)}"
+        dates = f"the node's certificate is not valid until {utc(start)}"
     else:
-        dates = f"its certificate has expired: it ended at {utc(end)}"
-    why = f"{dates}, and this host's clock says {utc(now)}"
+        dates = f"the node's certificate expired at {utc(end)}"
+    why = f"{dates}; this host's clock reads {utc(now)}"
     if node_time is None:
         return why, COMPARE_CLOCKS
     if abs(node_time - now) > _CLOCK_TOLERANCE_SECONDS:
         return (
-            f"{why}, but the node's clock says {utc(node_time)}",
-            "set the clock that is wrong: timedatectl set-ntp true",
+            f"{why}, but the node's clock reads {utc(node_time)}",
+            "correct the wrong clock: timedatectl set-ntp true",
         )
     why += ", as does the node's"
     if now < start:

@@ -1,4 +1,4 @@
-"""The REST client of the command line: finds the node, its token and its authority, and calls it."""
+"""The command line's REST client: finds a node's address, token and CA, and calls it."""
 
 from __future__ import annotations
 
@@ -32,23 +32,22 @@ if TYPE_CHECKING:
 
 
 DEADLINE = 10.0
-"""Seconds for one answer; a full health check takes up to five."""
+"""Per response; a full health check takes up to five seconds."""
 
 CHANGE_DEADLINE = 35.0
-"""Seconds for the answer to a change, for which the node may have to reach another one first:
-``api.request_timeout`` and a little."""
+"""Slightly above ``api.request_timeout``: the node may have to contact a peer first."""
 
 UPLOAD_DEADLINE = 300.0
-"""Seconds for one step of an upload; the last is the node's, which writes all to its disk."""
+"""Per step of an upload; in the last one the node flushes everything to disk."""
 
-_NO_TOKEN = "it does not hold a token"
+_NO_TOKEN = "the file does not contain a token"
 MAX_ANSWER = 16 * 1024 * 1024
-"""Bytes. The longest honest answer, a boot report of a large node, is far below."""
+"""The largest legitimate response, a large node's boot report, is far smaller."""
 
 _READING_POSTS = ("/plan", "cluster/backup", "cluster/restore/parts", "node/doctor")
-"""Endings of the paths at which a POST changes nothing in the cluster."""
+"""Suffixes of the paths at which a POST changes nothing in the cluster."""
 _WHERE_TO_LOOK = (
-    ("/exec", "the command may have run, or still run: look in the guest"),
+    ("/exec", "the command may have run or may still be running: check in the guest"),
     ("transfers", "check with `novacron transfers`"),
     ("cluster/restore", "check with `novacron cluster status`"),
     ("tokens", "check with `novacron token list --cluster`"),
@@ -56,38 +55,39 @@ _WHERE_TO_LOOK = (
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
-    """Give *parser* the options that say which node to ask and as whom, and how to print."""
+    """Add the options for the node's address and credentials, and ``--json``."""
     group = add_address_options(parser)
-    group.add_argument("--json", action="store_true", help="print the answer as JSON")
+    group.add_argument("--json", action="store_true", help="print the response as JSON")
 
 
 def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGroup:
-    """Add the options that say which node to ask and as whom."""
+    """Add the options for the node's address and credentials."""
     group = parser.add_argument_group("node")
     group.add_argument(
-        "--context", metavar="CONTEXT", help="the cluster to ask, as `novacron context` lists it"
+        "--context",
+        metavar="CONTEXT",
+        help="cluster to connect to, as listed by `novacron context`",
     )
     group.add_argument(
         "--address",
         metavar="HOST:PORT",
-        help="REST interface to ask, instead of the node of the data directory (default port 7400), "
-        "or a URL such as https://example.org/novacron",
+        help="REST API address (default port 7400) or URL, such as https://example.org/novacron (default: the local node)",
     )
     group.add_argument(
         "--token-file",
         metavar="FILE",
-        help="file with the API token, instead of secrets/admin.token in the data directory",
+        help="API token file (default: secrets/admin.token in the data directory)",
     )
     group.add_argument(
         "--ca-file",
         metavar="FILE",
-        help="PEM file of the authority that issued the node's certificate, instead of pki/ca.pem",
+        help="CA certificate (PEM) to verify the node with (default: pki/ca.pem)",
     )
     return group
 
 
 class NodeClient(Endpoint):
-    """One node's REST interface. Each call opens a connection and closes it."""
+    """A client for one node's REST API. Each call uses a new connection."""
 
     def __init__(self, address: str, token: str | None, ca_file: Path | None, *, tls: bool) -> None:
         super().__init__(address, ca_file, tls=tls)
@@ -98,49 +98,44 @@ class NodeClient(Endpoint):
         self._token = token
 
     def get(self, path: str, doing: str | None = None, *, deadline: float | None = None) -> Any:
-        """The JSON answer to ``GET /api/v1/<path>``; *doing* as for :meth:`post`.
+        """Send ``GET /api/v1/<path>`` and return the JSON response; see :meth:`post`.
 
         Raises:
-          ApiError: not reachable, not allowed, refused, or not understood.
+          ApiError: The node is unreachable, rejects the request or sends an invalid response.
         """
-        doing = f"answer {path}" if doing is None else doing
+        doing = f"serve {path}" if doing is None else doing
         return self._call("GET", path, None, doing, DEADLINE if deadline is None else deadline)
 
     def post(
         self, path: str, content: Any, doing: str = "", *, deadline: float = CHANGE_DEADLINE
     ) -> Any:
-        """The JSON answer to ``POST /api/v1/<path>`` with *content* as its body, None for none.
+        """Send ``POST /api/v1/<path>`` with the optional body *content*; return the JSON response.
 
-        *doing* completes "the node refused to", in the error. Without it the error
-        begins with what the node says, where that names what was asked for.
+        *action* completes "the node refused to" in errors. Without it, the error starts with the
+        node's own message.
 
         Raises:
-          OutcomeUnknownError: it was sent, and no answer says whether the node did it.
-          ApiError: as :meth:`get`.
+          OutcomeUnknownError: The request was sent, but may or may not have taken effect.
+          ApiError: As for :meth:`get`.
         """
         body = b"" if content is None else json.dumps(content).encode()
         return self._call("POST", path, body, doing, deadline)
 
     def patch(self, path: str, content: Any, doing: str = "") -> Any:
-        """The JSON answer to ``PATCH /api/v1/<path>``; all else as for :meth:`post`."""
+        """Send ``PATCH /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
         body = json.dumps(content).encode()
         return self._call("PATCH", path, body, doing, CHANGE_DEADLINE)
 
     def put(self, path: str, blocks: Iterable[bytes], length: int) -> Any:
-        """The JSON answer to ``PUT /api/v1/<path>`` with *blocks* as its body, *length* bytes in all;
-        all else as for :meth:`post`."""
+        """Upload *length* bytes with ``PUT /api/v1/<path>``; otherwise like :meth:`post`."""
         return self._call("PUT", path, blocks, "", UPLOAD_DEADLINE, length)
 
     def delete(self, path: str, doing: str = "") -> Any:
-        """The JSON answer to ``DELETE /api/v1/<path>``; *doing* as for :meth:`post`.
-
-        Raises:
-          ApiError: as :meth:`post`.
-        """
+        """Send ``DELETE /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
         return self._call("DELETE", path, b"", doing, CHANGE_DEADLINE)
 
     def target(self, path: str) -> str:
-        """The request target for *path*."""
+        """Return the HTTP request target for the API path *path*."""
         if not self.node or path.startswith("nodes/"):
             return f"{self.prefix}/api/v1/{path}"
         from urllib.parse import quote
@@ -148,7 +143,7 @@ class NodeClient(Endpoint):
         return f"{self.prefix}/api/v1/nodes/{quote(self.node, safe='')}/{path}"
 
     def headers(self) -> dict[str, str]:
-        """The headers of every request."""
+        """Return the authorization and user headers sent with every request."""
         headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
         if self.user:
             from urllib.parse import quote
@@ -184,18 +179,18 @@ class NodeClient(Endpoint):
         problem = answer if isinstance(answer, dict) else {}
         code = str(problem.get("code"))
         if code.endswith(".outcome_unknown"):
-            raise failure  # It says so itself, and knows best where to look.
-        # Earlier releases say it by the code alone.
+            raise failure  # The node's own error has the more specific remedy.
+        # Earlier releases report this only through the code.
         in_doubt = problem.get("outcome") == "unknown" or code == "api.deadline"
         if changes and (in_doubt or isinstance(failure, GatewayError) or status < 300):
             raise _outcome_unknown(failure, path)
         raise failure
 
     def error_of(self, what: str, status: int, body: bytes) -> ApiError:
-        """The error for a response that is no success; *what* as for :meth:`refusal`."""
+        """Convert a failed HTTP response to an error; *what* as for :meth:`error_from_problem`."""
         problem = _decoded(body)
         members = problem if isinstance(problem, dict) else {}
-        # Gateways may answer in JSON too. Only a node names the call, and none answers 504.
+        # Gateways may send JSON too. Only a node sets `instance`, and no node returns 504.
         if (
             status == 504
             or (status == 502 and "instance" not in members)
@@ -203,15 +198,15 @@ class NodeClient(Endpoint):
         ):
             return GatewayError(
                 f"the gateway at {self.address} cannot reach the node",
-                why=f"it answers with status {status}",
-                remedy="check that the node runs, and read the gateway's log",
+                why=f"the gateway returned status {status}",
+                remedy="check that the node is running, and read the gateway's log",
             )
         if problem is None:
             return self.gateway_failure(status)
         return self.refusal(what, status, members)
 
     def refusal(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:
-        """A problem document (RFC 9457) as an error. An empty *what* is taken from the document."""
+        """Convert an RFC 9457 problem document to an error, which supplies *what* if empty."""
         why = str(problem.get("detail") or problem.get("title") or f"status {status}")
         if not what:
             what, _, why = why.partition(": ")
@@ -221,7 +216,7 @@ class NodeClient(Endpoint):
                 what,
                 why=why,
                 remedy=remedy
-                or "name a file with a valid token with --token-file, or run this with sudo",
+                or "pass a valid token with --token-file, or run this command with sudo",
                 key=key,
             )
         if status == 404:
@@ -231,7 +226,7 @@ class NodeClient(Endpoint):
         if status in (429, 503):
             return NodeBusyError(what, why=why, remedy=remedy or "try again later", key=key)
         if status >= 500:
-            # A refusal of the request (4xx) is not logged: its message is all there is to say.
+            # Only 5xx errors are logged; for 4xx the message is all there is.
             remedy = remedy or "see the node's log"
         return NodeRefusedError(what, why=why, remedy=remedy, key=key)
 
@@ -254,7 +249,7 @@ class NodeClient(Endpoint):
             headers["Content-Type"] = "application/json"
         sent = False
         try:
-            # A body that is refused before it is whole is answered all the same.
+            # The node may respond before it has read the whole body.
             with suppress(
                 BrokenPipeError, ConnectionResetError, ssl.SSLEOFError, ssl.SSLZeroReturnError
             ):
@@ -264,9 +259,9 @@ class NodeClient(Endpoint):
             body = answer.read(MAX_ANSWER + 1)
             if len(body) > MAX_ANSWER:
                 raise NodeAnswerError(
-                    f"cannot take the answer of {self.address}",
-                    why=f"it is longer than {MAX_ANSWER} bytes",
-                    remedy="check that --address names a NovaCron node's REST interface",
+                    f"cannot read the response from {self.address}",
+                    why=f"the response exceeds {MAX_ANSWER} bytes",
+                    remedy="check that --address points to the REST API of a NovaCron node",
                 )
             if answer.length:
                 # With a limit, read() returns a short body without complaint.
@@ -275,26 +270,26 @@ class NodeClient(Endpoint):
         except http.client.IncompleteRead as exc:
             raise NodeUnreachableError(
                 f"the response from {self.address} is incomplete",
-                why="the node or a gateway closed the connection before its end",
-                remedy="check that the node runs, with `novacron status`",
+                why="the node or a gateway closed the connection early",
+                remedy="check that the node is running with `novacron status`",
             ) from exc
         except (OSError, http.client.HTTPException) as exc:
             error = self.failure(exc, deadline)
             if length is None or sent:
                 raise error from exc
             raise _UploadCutError(
-                "the upload was cut short, and nothing was imported",
+                "the upload was interrupted; nothing was imported",
                 why=f"{error.what}: {error.why}",
-                remedy="check that the node runs, and send the file again",
+                remedy="check that the node is running, and upload the file again",
             ) from exc
 
 
 class _UploadCutError(NodeUnreachableError):
-    """The node got only a part of a file, which it discards."""
+    """The node received only part of a file, and discards it."""
 
 
 def _decoded(body: bytes) -> Any:
-    """None where *body* is not JSON."""
+    """Parse *body* as JSON; return None if it is invalid."""
     try:
         return json.loads(body)
     except (ValueError, RecursionError):
@@ -313,20 +308,20 @@ def _outcome_unknown(cause: ApiError, path: str) -> OutcomeUnknownError:
     return OutcomeUnknownError(
         "the outcome is unknown: the node may have carried out the request",
         why=f"{cause.what}: {cause.why}",
-        remedy=f"{look} before you repeat it",
+        remedy=f"{look} before retrying",
         key=cause.key,
     )
 
 
 def client_for(args: argparse.Namespace) -> NodeClient:
-    """The client that the options in *args* describe.
+    """Return a client for the node that the options in *args* select.
 
     Raises:
       NodeNotRunningError: no address was given and no node runs on the data directory.
       ConfigInvalidError: as :func:`novacron.config.load`.
       ContextError: the context is unknown.
     """
-    # Decided once: a `context use` elsewhere does not turn a running command to another cluster.
+    # Resolve once, so that a concurrent `context use` cannot redirect a running command.
     args.context = chosen(args)
     if args.context == LOCAL:
         client = _local_client(args)
@@ -339,7 +334,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
 
 
 def context_client(context: Context) -> NodeClient:
-    """Takes nothing from the node of this host: its token must not reach another cluster."""
+    """Return a client for a saved context; it never uses the local node's token or CA."""
     url = parse_address(context.address)
     tls = url.scheme == "https" if url.scheme else not is_loopback(url.host)
     token = token_in(Path(context.token_file).expanduser(), named=True)
@@ -347,7 +342,7 @@ def context_client(context: Context) -> NodeClient:
     client = NodeClient(join_address(url.host, port_of(url)), token, ca_file, tls=tls)
     client.prefix, client.proxy = url.path, context.proxy
     if not (url.scheme or tls) and client.has_proxy():
-        # That is the proxy's loopback: the token would cross the network in the clear.
+        # Loopback here means the proxy's host: the token would cross the network in the clear.
         client.tls = True
     return client
 
@@ -370,10 +365,10 @@ def _local_client(args: argparse.Namespace) -> NodeClient:
 
 
 def running_address(data: DataDirectory) -> str:
-    """Where the node of *data* serves REST.
+    """Return the REST address of the node running on the data directory *data*.
 
     Raises:
-      NodeNotRunningError: none runs there, or it does not serve yet.
+      NodeNotRunningError: No node is running there, or it is not listening yet.
     """
     path = data.run / "node.json"
     try:
@@ -383,35 +378,36 @@ def running_address(data: DataDirectory) -> str:
         raise NodeNotRunningError(
             "no node is running",
             why=f"{path} does not exist",
-            remedy=f"start one with `{start_command(data.root)}`, name its data directory with "
-            "--data-dir, or ask another one with --address",
+            remedy=f"start a node with `{start_command(data.root)}`, give its data directory with --data-dir, or connect to another node with --address",
             key="system.data_dir",
         ) from exc
     except PermissionError as exc:
         raise NodeDeniedError(
             "cannot find the running node",
-            why=f"permission to read {path} is denied",
+            why=f"cannot read {path}: permission denied",
             remedy="run this with sudo, or use --address and --token-file",
         ) from exc
     except (OSError, ValueError, KeyError, TypeError) as exc:
         raise NodeNotRunningError(
             "cannot find the running node",
-            why=f"{path} does not tell its address",
+            why=f"{path} contains no address",
             remedy="wait until the node is READY, or use --address",
         ) from exc
     if not _runs(pid, path):
         raise NodeNotRunningError(
             "no node is running",
-            why=f"{path} was left behind by process {pid}, which is gone",
-            remedy=f"start one with `{start_command(data.root)}`; its log says why the last one ended",
+            why=f"{path} is stale: process {pid} has exited",
+            remedy=f"start a node with `{start_command(data.root)}`; check the log for why it stopped",
         )
     return str(address)
 
 
 def _runs(pid: int, path: Path) -> bool:
-    """Whether process *pid* is there and may be the one that wrote *path*. Its number goes to others
-    once it is gone: somebody who waits for that, and listens where the node did, must not be shown
-    the administrator's token."""
+    """Return whether process *pid* exists and could have written *path*.
+
+    Pids are reused: another user's process that gets the pid and listens on the node's port must
+    not receive the administrator's token.
+    """
     writer = _owner(path)
     try:
         os.kill(pid, 0)
@@ -419,9 +415,9 @@ def _runs(pid: int, path: Path) -> bool:
         return False
     except PermissionError:
         if writer == os.geteuid():
-            return False  # A process of our own would let us.
-    # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root's are
-    # those that the kernel protects; what root wants it has.
+            return False  # We could signal a process of our own.
+    # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root: the
+    # kernel shows protected processes as root's, and root can read the token anyway.
     return _owner(Path(f"/proc/{pid}")) in (writer, 0, None)
 
 
@@ -433,7 +429,7 @@ def _owner(path: Path) -> int | None:
 
 
 def token_in(path: Path, *, named: bool) -> str | None:
-    """The token in *path*; None if there is none and the user has not *named* the file.
+    """Read the API token from *path*; return None if there is none and it is not *required*.
 
     Raises:
       NodeDeniedError: the file cannot be read.
@@ -441,23 +437,23 @@ def token_in(path: Path, *, named: bool) -> str | None:
     try:
         with rights.reading(path):
             token = decode(path.read_bytes()).strip()
-        why = "it is empty" if named and not token else "" if token.isascii() else _NO_TOKEN
+        why = "the file is empty" if named and not token else "" if token.isascii() else _NO_TOKEN
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
         if not named:
             return None
-        why = exc.strerror or "it cannot be read"
+        why = exc.strerror or "the file is unreadable"
     except (OSError, UnicodeDecodeError):
         why = _NO_TOKEN
     if why:
         raise NodeDeniedError(
             f"cannot read the token file {path}",
             why=why,
-            remedy="name a file that holds an API token with --token-file",
+            remedy="pass a file that contains an API token with --token-file",
         )
     if not token.isprintable() or " " in token:
         raise NodeDeniedError(
             f"cannot use the token file {path}",
-            why="it holds more than one line",
-            remedy="write the token alone into it",
+            why="the file contains whitespace or more than one line",
+            remedy="put only the token in the file",
         )
     return token or None

@@ -1,4 +1,4 @@
-"""What a command's call to a node fails with."""
+"""Errors of the command line's API calls."""
 
 from __future__ import annotations
 
@@ -20,50 +20,50 @@ class NodeNotRunningError(ApiError, UnavailableError):
 
 
 class NodeUnreachableError(ApiError, TransientError):
-    """The node does not answer."""
+    """The node does not respond."""
 
     code = "cli.unreachable"
 
 
 class NodeBusyError(NodeUnreachableError):
-    """The node itself answers 429 or 503."""
+    """The node itself returned 429 or 503."""
 
 
 class GatewayError(NodeUnreachableError):
-    """A reverse proxy answers 502, 503 or 504 in the node's place."""
+    """A reverse proxy returned 502, 503 or 504."""
 
 
 class OutcomeUnknownError(ApiError, UnavailableError):
-    """A change was sent and not answered. No NodeUnreachableError, so that nothing sends it again."""
+    """A write request got no response. Not a NodeUnreachableError, so it is never retried."""
 
     code = "cli.outcome_unknown"
 
 
 class NodeDeniedError(ApiError, DeniedError):
-    """The node does not let this caller in."""
+    """The node denied access."""
 
     code = "cli.denied"
 
 
 class NodeAnswerError(ApiError, RemoteProtocolError):
-    """The node answers what this command does not understand."""
+    """The node sent an invalid response."""
 
     code = "cli.answer"
 
 
 class NodeRefusedError(ApiError, InvalidError):
-    """The node answered with an error."""
+    """The node rejected the request."""
 
     code = "cli.refused"
 
 
 class NodeLacksError(ApiError, NotFoundError):
-    """The node has no such resource."""
+    """The requested resource does not exist on the node."""
 
     code = "cli.not_found"
 
 
 class ProxyRefusedError(ApiError, DeniedError):
-    """The context's proxy is invalid, or does not let this caller through."""
+    """The context's proxy is invalid or denied access."""
 
     code = "cli.proxy"

@@ -27,7 +27,7 @@ class NotAdministratorError(ApiError, DeniedError):
 
 
 class AdminServiceError(ApiError, UnavailableError):
-    """The service that runs commands for the administrators' group does not answer."""
+    """The admin service is unreachable or closed the connection."""
 
     code = "cli.admin_service"
 
@@ -45,7 +45,7 @@ def is_administrator() -> bool:
 
 
 def run_command(arguments: Sequence[str]) -> int:
-    """Have the service run the command *arguments* on this process's streams; its exit status."""
+    """Run a command in the admin service on this process's streams; return its exit status."""
     sys.stdout.flush()
     return int(
         request({"arguments": list(arguments), "encoding": locales.typed_encoding})["status"]
@@ -53,7 +53,10 @@ def run_command(arguments: Sequence[str]) -> int:
 
 
 def request(content: dict[str, Any]) -> dict[str, Any]:
-    """The service's response to *content*. Raises NotAdministratorError and AdminServiceError."""
+    """Send a request to the admin service and return the response.
+
+    Raises NotAdministratorError or AdminServiceError.
+    """
     if not is_administrator():
         raise _refusal()
     line = json.dumps({**content, "environment": dict(os.environ)}).encode() + b"\n"
@@ -67,7 +70,7 @@ def request(content: dict[str, Any]) -> dict[str, Any]:
                 remedy="run `sudo systemctl restart novacron-admin.socket`, or run this command "
                 "with sudo",
             ) from exc
-        # By /proc: a working directory need not be open to the user who stands in it.
+        # Through /proc: the user may lack permission to open the working directory.
         directory = os.open("/proc/self/cwd", os.O_PATH)
         try:
             socket.send_fds(connection, [b"\0"], [0, 1, 2, directory])
@@ -77,7 +80,7 @@ def request(content: dict[str, Any]) -> dict[str, Any]:
             raise AdminServiceError(
                 "the command ended without a result",
                 why="novacron-admin@.service closed the connection",
-                remedy="see why with `sudo journalctl -u 'novacron-admin@*'`",
+                remedy="check `sudo journalctl -u 'novacron-admin@*'`",
             ) from exc
         finally:
             os.close(directory)
@@ -92,7 +95,7 @@ def _response(connection: socket.socket) -> bytes:
                 break
             received += part
         except KeyboardInterrupt:
-            # The command decides what that means: a transfer is cancelled, a file is removed.
+            # Forward Ctrl-C so that the command can clean up, e.g. cancel a transfer.
             connection.send(b"\3")
     return received
 
@@ -103,14 +106,14 @@ def _refusal() -> NotAdministratorError:
         user = pwd.getpwuid(os.geteuid()).pw_name
     except KeyError:
         user = str(os.geteuid())
-    why = f"only root and members of the group {name} may"
+    why = f"only root and members of the group {name} have permission"
     remedy = f"run the command with sudo, or run `sudo usermod -aG {name} {user}` and log in again"
     if group is None:
         why += ", and this host has no such group"
         remedy = "run the command with sudo"
     elif user in group.gr_mem:
-        why = f"this session began before {user} joined the group {name}"
+        why = f"this session started before {user} joined the group {name}"
         remedy = f"log in again, or run `newgrp {name}`"
     return NotAdministratorError(
-        f"{rights.caller_name()} may not manage the node of this host", why=why, remedy=remedy
+        f"{rights.caller_name()} is not allowed to manage the local node", why=why, remedy=remedy
     )

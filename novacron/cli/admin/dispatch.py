@@ -1,8 +1,8 @@
-"""Decides with whose rights a command runs.
+"""Chooses the user that a command runs as.
 
-A command that only asks the node runs as the caller. One that works on the data directory runs as the
+A command that only calls the API runs as the caller. One that uses the data directory runs as the
 node's user: root changes its ids, and a member of the administrators' group hands the command to
-:mod:`novacron.cli.admin.service`. Either way :mod:`novacron.rights` opens the files that they name.
+:mod:`novacron.cli.admin.service`. Either way :mod:`novacron.rights` opens the caller's files.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from novacron.config.options import find_data_directory, usual_file
 from novacron.data_directory import DataDirectory
 
 _CONFIGURATION_ONLY = ("config", "hde show")
-"""Commands that anybody may run who can read the configuration."""
+"""Commands that need only read access to the configuration."""
 
 _SHOW_SETTINGS = ("config show", "config explain")
-"""They include the cluster settings for a caller who can reach the data directory."""
+"""Commands that also show cluster settings if the caller can access the data directory."""
 
 _NAME_PATHS_TO_NODE = ("send", "receive", "ml train", "support bundle")
-"""Commands that ask a node, and use its data directory as well if it is this host's."""
+"""Commands that call a node and, if it is local, also use its data directory."""
 
 _BEFORE_FIRST_START = ("join", "cluster init", "cluster join", "pki init", "keys init")
 
 
 def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[], int]) -> int:
-    """Run *command*, which the words *arguments* were parsed into, with the rights that it needs."""
+    """Run *command*, parsed from *arguments*, with the privileges that it needs."""
     if rights.is_acting():
         # In the admin service, which is sent only commands that use the data directory.
         return _run_as_node(args, installation.DATA_DIRECTORY, command)
@@ -51,7 +51,7 @@ def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[]
 
 
 def needs_service(root: Path) -> bool:
-    """Whether this process reaches the data directory *root* only through the admin service."""
+    """Return whether the data directory *root* is accessible only through the admin service."""
     return (
         os.geteuid() != 0
         and not rights.is_acting()
@@ -61,6 +61,7 @@ def needs_service(root: Path) -> bool:
 
 
 def asks_node(args: argparse.Namespace) -> bool:
+    """Return whether the command calls a node's API."""
     # `token` asks a node only with --cluster, `audit verify` only with --anchors.
     return bool(
         hasattr(args, "context")
@@ -70,7 +71,7 @@ def asks_node(args: argparse.Namespace) -> bool:
 
 
 def uses_data_directory(args: argparse.Namespace) -> bool:
-    """Whether the command needs more of the data directory than the node's address and token."""
+    """Return whether the command reads more of the data directory than address and token."""
     if _is_one_of(args, ("audit verify",)):
         return not args.path
     if _is_one_of(args, ("hde train",)):
@@ -85,7 +86,7 @@ def uses_data_directory(args: argparse.Namespace) -> bool:
 
 
 def _run_as_node(args: argparse.Namespace, root: Path, command: Callable[[], int]) -> int:
-    """Run *command* as the service would, inside :func:`novacron.rights.acting_for`."""
+    """Run *command* as the node's user, inside :func:`novacron.rights.acting_for`."""
     if installation.is_service_directory(root):
         # For credential: references, which systemd resolves while the service runs.
         if os.path.isdir(installation.CREDENTIALS_DIRECTORY):
@@ -108,9 +109,9 @@ def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int
         sudo_user = None
     if uses_data_directory(args) and not _can_run_novacron(node):
         raise WrongUserError(
-            f"cannot act as the user of the node on {root}",
-            why=f"user {node.uid} may not read this installation of NovaCron",
-            remedy="run the `novacron` that the node was started from",
+            f"cannot switch to the user that owns {root}",
+            why=f"user {node.uid} cannot read this NovaCron installation",
+            remedy="use the `novacron` executable that started the node",
         )
     with rights.acting_for(rights.Parties(caller, node, sudo_user)):
         if node is not caller and uses_data_directory(args):
@@ -119,7 +120,7 @@ def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int
 
 
 def node_user(root: Path) -> rights.User | None:
-    """The user of the node on *root*; None if that is root or unknown."""
+    """Return the user of the node with data directory *root*, or None if root or unknown."""
     uid = installation.owner_of(root)
     if not uid:
         return None
@@ -133,7 +134,7 @@ def node_user(root: Path) -> rights.User | None:
 
 
 def _can_run_novacron(user: rights.User) -> bool:
-    """Modules are imported late, with whichever rights the command has by then."""
+    """Return whether *user* can read this package, whose modules are imported lazily."""
     return rights.may(user, __file__, os.R_OK)
 
 
@@ -145,7 +146,7 @@ def _sudo_user() -> rights.User | None:
 
 
 def _create_data_directory(root: Path) -> None:
-    """As StateDirectory= will at the first start: the node's user may not write to /var/lib."""
+    """Create the data directory as StateDirectory= would; its owner cannot write /var/lib."""
     node = node_user(root)
     assert node is not None
     with rights.as_root():

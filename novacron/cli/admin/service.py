@@ -1,7 +1,7 @@
 """``novacron-admin@.service``: serves one request of a member of the administrators' group.
 
-systemd starts it as root, with the connection as standard input. The kernel says who is calling. The
-command then runs as the node's user, and opens the files that it names as that caller.
+systemd starts it as root, with the connection as standard input. The kernel identifies the caller.
+The command runs as the node's user, but opens the files given as arguments as the caller.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from novacron.config.provenance import Override
 
 _SO_PEERGROUPS = 59
 _GROUPS_BYTES = 1024
-"""The most that Python's getsockopt takes: 256 groups."""
+"""The largest buffer that Python's getsockopt accepts: 256 groups."""
 _MOST_REQUEST_BYTES = 4 * 1024 * 1024
 _REQUEST_TIMEOUT_SECONDS = 30.0
 
@@ -37,12 +37,12 @@ def main() -> int:
     connection = socket.socket(fileno=os.dup(0))
     caller, group = _peer(connection), admin_group()
     node = node_user(installation.DATA_DIRECTORY)
-    # The socket's mode says the same; this holds even if somebody has changed that.
+    # The socket's mode enforces this too, but may have been changed.
     if group is None or group.gr_gid not in (caller.gid, *caller.groups):
         print(f"uid {caller.uid} is not in the group {installation.ADMIN_GROUP}", file=sys.stderr)
         return exits.FAILED
     if node is None:
-        print(f"{installation.DATA_DIRECTORY} does not belong to the node's user", file=sys.stderr)
+        print(f"{installation.DATA_DIRECTORY} is not owned by the node's user", file=sys.stderr)
         return exits.FAILED
     connection.settimeout(_REQUEST_TIMEOUT_SECONDS)
     _, (*streams, directory), _, _ = socket.recv_fds(connection, 1, 4)
@@ -68,7 +68,7 @@ def _peer(connection: socket.socket) -> rights.User:
     try:
         groups = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_BYTES)
     except OSError:
-        # More groups than fit, as in a large directory service: take those of a login.
+        # Too many groups for the buffer: look them up as a login would.
         return rights.user_with(uid, gid)
     return rights.User(uid, gid, tuple(array.array("I", groups)))
 
@@ -107,7 +107,7 @@ def _relay_interrupts(connection: socket.socket) -> None:
     with suppress(OSError):
         while connection.recv(1):
             signal.pthread_kill(main_thread, signal.SIGINT)
-    # The client was killed or lost its terminal, and so is the command.
+    # The client was killed or lost its terminal: terminate the command too.
     os.kill(os.getpid(), signal.SIGTERM)
 
 

@@ -1,8 +1,8 @@
 """Copies between the caller's files and the data directory, for paths that the node opens itself.
 
-The service sees no home directory and writes only to its own. So ``send``, ``receive`` and ``ml train``
-give it a copy in ``DATA_DIR/staging``, which lasts as long as the command. They do the same for
-a path that is not UTF-8, which the API cannot name.
+The service cannot see home directories and writes only to its own. So ``send``, ``receive`` and
+``ml train`` use a temporary copy in ``DATA_DIR/staging``. They do the same for a path that is not
+UTF-8, which the API cannot represent.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ _BLOCK_BYTES = 8 * 1024 * 1024
 
 
 class Staging:
-    """The copies of one command. Use it in ``with``; it creates nothing until a path needs it."""
+    """One command's temporary copies in the data directory; a lazy context manager."""
 
     def __init__(self, args: argparse.Namespace, *, detaching_option: str = "") -> None:
-        """*detaching_option*: the option, if given, that ends the command before the node is done."""
-        # Only a command that runs as the node's user means this host's node and can write there.
+        """*detaching_option* names the given option, if any, that exits before the node is done."""
+        # Only a command that runs as the node's user targets the local node and can write there.
         self._enabled = rights.is_standing_in() and not getattr(args, "at_node", None)
         self._args = args
         self._detaching_option = detaching_option
         self._cleanup = ExitStack()
         self.skipped: list[str] = []
-        """What was left out of a directory, each with the reason."""
+        """The directory entries that were skipped, each with the reason."""
 
     def __enter__(self) -> Staging:
         return self
@@ -50,8 +50,11 @@ class Staging:
         self._cleanup.close()
 
     def source(self, text: str, *, recursive: bool, is_utf8: bool = True) -> Path | None:
-        """A copy of the file or directory *text*; None if the node can read the original, or no copy
-        can be made for it. *is_utf8*: whether the API can name the absolute path."""
+        """Copy the file or directory *text* into the staging area and return the copy.
+
+        Return None if the node can read the original, or if staging is not possible. *is_utf8* says
+        whether the absolute path is valid UTF-8.
+        """
         path = Path(text)
         if not is_utf8:
             if not self._shares_data_directory():
@@ -63,7 +66,7 @@ class Staging:
                 found = path.stat()
             if stat.S_ISDIR(found.st_mode) and not recursive:
                 raise ArgumentError(
-                    f"cannot send {text}", why="it is a directory", remedy="add --recursive"
+                    f"cannot send {text}", why="the path is a directory", remedy="add --recursive"
                 )
             name = (
                 "content"
@@ -75,7 +78,7 @@ class Staging:
         return copy
 
     def destination(self, text: str, *, is_utf8: bool = True) -> Path | None:
-        """An empty directory to receive into; None and *is_utf8* as for :meth:`source`."""
+        """Return an empty staging directory to receive into, or None as :meth:`stage_source` does."""
         path = Path(text)
         if not (self._concerns(path) if is_utf8 else self._shares_data_directory()):
             return None
@@ -84,7 +87,7 @@ class Staging:
                 directory = next(one for one in (path, *path.absolute().parents) if one.is_dir())
             if is_utf8 and not self._is_hidden(path) and os.access(directory, os.W_OK | os.X_OK):
                 return None
-            # Before the transfer, which may take hours.
+            # Check now: the transfer may take hours.
             with rights.writing(directory / "file"):
                 if not os.access(directory, os.W_OK | os.X_OK):
                     raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
@@ -108,7 +111,7 @@ class Staging:
         return self._enabled and not rights.belongs_to_node(path)
 
     def _shares_data_directory(self) -> bool:
-        """Whether the command means this host's node, and runs as that node's user."""
+        """Return whether the command targets the local node and runs as its user."""
         args = self._args
         is_local = not (args.address or getattr(args, "at_node", None)) and chosen(args) == LOCAL
         return (
@@ -127,13 +130,12 @@ class Staging:
         if self._detaching_option:
             raise ArgumentError(
                 f"cannot use {self._detaching_option} with {text}",
-                why="the node has no access to that path, or it is not UTF-8, so this command has "
-                "to copy the files",
-                remedy=f"leave out {self._detaching_option}, or use a path in {self._root}/transfers",
+                why="the path is inaccessible to the node or is not UTF-8, so this command must copy the files",
+                remedy=f"omit {self._detaching_option}, or use a path in {self._root}/transfers",
             )
         area = self._root / "staging"
         area.mkdir(0o700, exist_ok=True)
-        # Each command holds a shared lock. Whoever is alone removes what killed commands have left.
+        # Each command holds a shared lock. One that gets it exclusively removes stale copies.
         lock = os.open(area, os.O_RDONLY | os.O_DIRECTORY)
         self._cleanup.callback(os.close, lock)
         with suppress(BlockingIOError):
@@ -146,12 +148,12 @@ class Staging:
         return directory
 
     def _copy(self, source: Path, target: Path, found: os.stat_result, *, overwrite: bool) -> None:
-        """Each side is opened with its own rights. Permissions and times are kept, as in a transfer."""
+        """Copy a file or tree with its modes and times, opening each side as the proper user."""
         if stat.S_ISREG(found.st_mode):
             _copy_file(source, target, overwrite=overwrite)
             return
         if not stat.S_ISDIR(found.st_mode):
-            raise OSError(errno.EINVAL, "it is neither a file nor a directory", str(source))
+            raise OSError(errno.EINVAL, "not a regular file or directory", str(source))
         with rights.reading(source):
             entries = {entry: entry.lstat() for entry in sorted(source.iterdir())}
         with rights.writing(target):
@@ -162,7 +164,7 @@ class Staging:
                 with rights.reading(entry):
                     why = "" if os.access(entry, os.R_OK) else os.strerror(errno.EACCES)
             else:
-                why = "it is a symbolic link or a special file"
+                why = "symbolic link or special file"
             if why:
                 self.skipped.append(f"{entry}: {why}")
             else:
@@ -173,13 +175,13 @@ class Staging:
 
 
 def refuse_existing(target: Path) -> None:
-    """Raise ArgumentError if the file *target* is there."""
+    """Raise ArgumentError if the file *target* exists."""
     with rights.writing(target):
         if os.path.lexists(target) and not target.is_dir():
             raise ArgumentError(
                 f"cannot write {target}",
-                why="it is there already",
-                remedy="replace it with --overwrite",
+                why="the file already exists",
+                remedy="add --overwrite to replace it",
             )
 
 
@@ -213,7 +215,7 @@ def _copy_file(source: Path, target: Path, *, overwrite: bool) -> None:
 
 
 def _copy_data(source: int, target: int, size_bytes: int) -> None:
-    """Holes stay holes: disks of VMs are mostly that."""
+    """Copy file contents, preserving holes: VM disks are mostly sparse."""
     os.ftruncate(target, size_bytes)
     offset = 0
     while offset < size_bytes:
@@ -238,7 +240,7 @@ def _keep_attributes(target: Path | int, found: os.stat_result) -> None:
 
 
 def _remove_tree(path: Path) -> None:
-    """Unlike :func:`shutil.rmtree`, also where a copied directory is read-only."""
+    """Remove a tree, including read-only directories, which :func:`shutil.rmtree` cannot."""
     with suppress(OSError):
         if path.is_symlink() or not path.is_dir():
             path.unlink()
@@ -258,7 +260,7 @@ def _explained(doing: str, path: Path) -> Iterator[None]:
         raise ArgumentError(
             f"cannot {doing} {path}",
             why=exc.strerror or str(exc),
-            remedy="free space there and in the data directory, which holds a copy meanwhile"
+            remedy="free up space at that path and in the data directory, which holds a temporary copy"
             if is_full
             else "check the path and its permissions",
         ) from exc

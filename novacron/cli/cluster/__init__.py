@@ -1,1 +1,1 @@
-"""Commands about the nodes of a cluster: join, list, drain, rebalance, shared state."""
+"""Cluster commands: join, list, drain, rebalance, cluster state."""

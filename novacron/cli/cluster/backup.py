@@ -28,29 +28,26 @@ def add_actions(actions: Subparsers) -> None:
         actions,
         "backup",
         backup,
-        "save the cluster's records to a file",
-        "Save the records of the shared state to FILE, which only you can read: members, VMs, images,\n"
-        "pools, certificates and the hashes of tokens. It holds no disks and no keys.",
-        [("novacron cluster backup /mnt/backup/cluster-$(date +%F).backup", "at any node")],
+        "Back up the cluster state to a file",
+        "Save the cluster state to FILE, readable only by you: members, VMs, images, pools,\ncertificates and token hashes. The backup contains no disks and no keys.",
+        [("novacron cluster backup /mnt/backup/cluster-$(date +%F).backup", "run on any node")],
     )
-    parser.add_argument("file", metavar="FILE", type=Path, help="where to write the backup")
+    parser.add_argument("file", metavar="FILE", type=Path, help="backup file to write")
     parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
     parser = add_node_action(
         actions,
         "restore",
         restore,
-        "put back missing records from a backup",
-        "Put back the records in FILE that the shared state lacks, as after `cluster recover\n"
-        "--start-over`. Existing records stay, no VM is started, and nothing that is revoked becomes\n"
-        "valid again. The command says what it will restore, and asks. FILE may have 64 MiB.",
-        [("novacron cluster restore /mnt/backup/cluster-2026-05-01.backup", "on a voter")],
+        "Restore missing records from a backup",
+        "Restore the records in FILE that are missing from the cluster state, for example after\n`cluster recover --start-over`. Existing records are kept, no VM is started, and revocations\nstay in effect. Shows the plan and asks for confirmation. FILE may be up to 64 MiB.",
+        [("novacron cluster restore /mnt/backup/cluster-2026-05-01.backup", "run on a voter")],
     )
-    parser.add_argument("file", metavar="FILE", type=Path, help="made by `cluster backup`")
-    parser.add_argument("--yes", action="store_true", help="do not ask")
+    parser.add_argument("file", metavar="FILE", type=Path, help="file from `cluster backup`")
+    parser.add_argument("--yes", action="store_true", help="skip confirmation")
     parser.add_argument(
         "--with-tokens",
         action="store_true",
-        help="after --start-over: also API tokens; revoke again those revoked since the backup",
+        help="after --start-over: also restore API tokens; revoke again any revoked since the backup",
     )
 
 
@@ -58,8 +55,10 @@ def backup(args: argparse.Namespace) -> int:
     path: Path = args.file
     with rights.writing(path):
         if os.path.lexists(path) and not (args.force and path.is_file()):
-            remedy = "name another file" + ("" if args.force else ", or add --force")
-            raise ArgumentError(f"cannot write {path}", why="it exists already", remedy=remedy)
+            remedy = "choose another file" + ("" if args.force else ", or add --force")
+            raise ArgumentError(
+                f"cannot write {path}", why="the file already exists", remedy=remedy
+            )
     follower, data = Follower(args, warn), bytearray()
     part = follower.client.post("cluster/backup", {})
     while True:
@@ -72,7 +71,7 @@ def backup(args: argparse.Namespace) -> int:
                 why=f"the node sent {len(data)} of {part['size_bytes']} bytes",
                 remedy="try again",
             )
-        # Asking for a part changes nothing.
+        # Fetching a part is read-only, so retrying is safe.
         request = {"id": part["id"], "offset": len(data)}
         part = follower.patiently(partial(_part, follower, request))
     try:
@@ -96,7 +95,7 @@ def restore(args: argparse.Namespace) -> int:
     except OSError as exc:
         raise ArgumentError(f"cannot read {args.file}", why=exc.strerror or str(exc)) from exc
     if len(data) > MOST_FILE_BYTES:
-        raise ArgumentError(f"{args.file} is no cluster backup", why="it exceeds 64 MiB")
+        raise ArgumentError(f"{args.file} is not a cluster backup", why="the file exceeds 64 MiB")
     client = client_for(args)
     request = {"id": _upload(client, data), "with_tokens": args.with_tokens}
     if not args.yes:
@@ -119,11 +118,11 @@ def _confirm(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
     print(_summary(plan, "Would restore"), file=sys.stderr)
     if not sys.stdin.isatty() or args.json:
         raise ArgumentError(
-            "nothing was restored", why="there is nobody to ask", remedy="add --yes"
+            "nothing was restored", why="cannot prompt for confirmation", remedy="add --yes"
         )
     print("Restore? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise ArgumentError("nothing was restored", why="you did not say yes")
+        raise ArgumentError("nothing was restored", why="cancelled at the prompt")
 
 
 def _summary(answer: Mapping[str, Any], verb: str) -> str:
@@ -134,8 +133,5 @@ def _summary(answer: Mapping[str, Any], verb: str) -> str:
     )
     text += "".join(f"\n  {cell(name)}: {count}" for name, count in sorted(restored.items()))
     if answer["tokens_left_out"]:
-        text += (
-            f"\nAPI tokens left out, because they may have been revoked since: "
-            f"{answer['tokens_left_out']}. --with-tokens restores them."
-        )
+        text += f"\nAPI tokens skipped because they may have been revoked since: {answer['tokens_left_out']}. Use --with-tokens to restore them."
     return text

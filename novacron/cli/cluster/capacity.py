@@ -1,4 +1,4 @@
-"""``novacron node``: what the node has room for, and whether new machines may come to it."""
+"""``novacron node``: capacity, cordon, drain and removal."""
 
 from __future__ import annotations
 
@@ -28,23 +28,20 @@ def register(subparsers: Subparsers) -> None:
     actions = add_group(
         subparsers,
         "node",
-        "what a node has room for; keep new machines away",
-        "What a node has room for, and whether new virtual machines may come to it. NODE is any of the\n"
-        "cluster, as `novacron nodes` lists them; without it, it is the node of this host. Without an\n"
-        "action it shows the capacity. `novacron status` says how the node is.",
+        "Show capacity; cordon, drain or remove a node",
+        "Show a node's capacity and control whether it accepts new VMs. NODE is any node listed by\n`novacron nodes` (default: the local node). The default action is `capacity`. For the node's\nstate, use `novacron status`.",
         [
-            ("novacron node cordon --reason 'new disks' --until 18:00", "no new machines"),
-            ("novacron node drain node-b", "move its machines to other nodes"),
-            ("novacron node remove node-c", "it is gone for good"),
+            ("novacron node cordon --reason 'new disks' --until 18:00", "accept no new VMs"),
+            ("novacron node drain node-b", "migrate its VMs to other nodes"),
+            ("novacron node remove node-c", "remove a permanently lost node"),
         ],
     )
     capacity = add_node_action(
         actions,
         "capacity",
         show_capacity,
-        "what the node has room for",
-        "Show how much memory and how many processors the machines of this node may have together, how\n"
-        "much of it is given away, and what runs them.",
+        "Show a node's capacity",
+        "Show the node's memory and vCPU limits, how much is allocated to VMs, and the hypervisor.",
         [("novacron node capacity --json", "for scripts")],
     )
     _add_node(capacity)
@@ -52,29 +49,29 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "cordon",
         cordon_node,
-        "keep new virtual machines away",
-        "Keep new virtual machines away, also over a restart of the node. Those that are there run on.",
+        "Stop placing new VMs on a node",
+        "Stop placing new VMs on a node. The cordon survives restarts. Existing VMs keep running.",
         [
-            ("novacron node cordon --reason 'new memory on Friday'", "shown to whoever tries"),
-            ("novacron node cordon node-b --until 18:00", "ends by itself"),
+            ("novacron node cordon --reason 'new memory on Friday'", "record a reason"),
+            ("novacron node cordon node-b --until 18:00", "uncordon automatically"),
         ],
     )
     _add_node(cordon)
-    cordon.add_argument("--reason", default="", metavar="TEXT", help="why, for whoever tries")
+    cordon.add_argument("--reason", default="", metavar="TEXT", help="reason to show in errors")
     cordon.add_argument(
         "--until",
         type=coming,
         metavar="TIME",
-        help="when it ends by itself: 18:00, 2h, 2026-12-24 18:00 (default: with `uncordon`)",
+        help="when to uncordon automatically: 18:00, 2h, 2026-12-24 18:00 (default: never)",
     )
     add_quiet_option(cordon)
     uncordon = add_node_action(
         actions,
         "uncordon",
         uncordon_node,
-        "let new virtual machines come again",
-        "Let new virtual machines come again.",
-        [("novacron node uncordon", "after the work")],
+        "Allow new VMs on a node again",
+        "Allow new VMs on a cordoned node again.",
+        [("novacron node uncordon", "after maintenance")],
     )
     _add_node(uncordon)
     add_quiet_option(uncordon)
@@ -82,32 +79,30 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "drain",
         drain_node,
-        "move all virtual machines to other nodes",
-        "Move all virtual machines of this node to other ones, each to the node that is best for it,\n"
-        "and keep new ones away. Those that run go on running. What cannot move stays, and is named.",
+        "Migrate all VMs to other nodes",
+        "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed.",
         [
-            ("novacron node drain --dry-run", "where each would go"),
-            ("novacron node drain --reason 'new memory'", "before work on this host"),
+            ("novacron node drain --dry-run", "show each VM's destination"),
+            ("novacron node drain --reason 'new memory'", "before host maintenance"),
         ],
     )
     _add_node(drain)
-    drain.add_argument("--to", metavar="NODE", help="all to this node")
-    drain.add_argument("--reason", default="", metavar="TEXT", help="why, for whoever looks")
+    drain.add_argument("--to", metavar="NODE", help="migrate all VMs to this node")
+    drain.add_argument("--reason", default="", metavar="TEXT", help="reason for the drain")
     drain.add_argument(
         "--for-shutdown",
         action="store_true",
-        help="only those that run and have --on-host-shutdown migrate; they come back when the node "
-        "starts again",
+        help="migrate only running VMs with --on-host-shutdown migrate; they return when the node restarts",
     )
-    drain.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
+    drain.add_argument("--dry-run", action="store_true", help="show the plan without migrating")
     add_task_options(drain)
     undrain = add_node_action(
         actions,
         "undrain",
         undrain_node,
-        "have the virtual machines back",
-        "Let virtual machines come again, and have those back that left when this node was drained.",
-        [("novacron node undrain", "after the work")],
+        "Uncordon a node and migrate its VMs back",
+        "Allow new VMs on the node again, and migrate back the VMs that the drain moved.",
+        [("novacron node undrain", "after maintenance")],
     )
     _add_node(undrain)
     add_task_options(undrain)
@@ -115,13 +110,11 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "remove",
         remove_node,
-        "remove a node that is gone for good",
-        "Remove a node from the cluster, on all nodes. Its fail-over VMs restart elsewhere, and a spare node\n"
-        "takes its vote: at once if you ask a voter, else after ten minutes. A node that still answers is\n"
-        "refused: drain and stop it first.",
-        [("novacron node remove node-c", "after its host has burnt")],
+        "Remove a permanently lost node",
+        "Remove a node from the cluster, on all nodes. Its fail-over VMs restart elsewhere, and a spare\nnode replaces it as a voter: immediately if you run this on a voter, otherwise after ten\nminutes. A node that is still reachable cannot be removed: drain and stop it first.",
+        [("novacron node remove node-c", "after a permanent host failure")],
     )
-    remove.add_argument("node", metavar="NODE", help="its name or id")
+    remove.add_argument("node", metavar="NODE", help="node name or id")
     add_quiet_option(remove)
     add_shared_options(actions, passed_on=False)
     stop_guests.register(actions)
@@ -129,12 +122,12 @@ def register(subparsers: Subparsers) -> None:
 
 def _add_node(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "node", nargs="?", metavar="NODE", help="its name or id (default: the node that is asked)"
+        "node", nargs="?", metavar="NODE", help="node name or id (default: the connected node)"
     )
 
 
 def _at(args: argparse.Namespace, path: str) -> str:
-    """Where the node that is meant takes a call for *path*."""
+    """Return the API path that routes *path* to the selected node."""
     return f"nodes/{part(args.node)}/{path}" if args.node else path
 
 
@@ -149,8 +142,8 @@ def remove_node(args: argparse.Namespace) -> int:
     if others := sorted(set(answer["vms"]) - {vm["name"] for vm in fates}):
         left += f"VMs that have not failed over: {cell(others)}\n"
     text = (
-        f"{cell(answer['name'])} is removed\n{left}"
-        "It rejoins if it starts again. To prevent that: "
+        f"Removed node {cell(answer['name'])}\n{left}"
+        "The node rejoins if it is started again. To prevent that: "
         f"novacron certificate revoke {cell(answer['node_id'])}"
     )
     return print_answer(args, answer, text)
@@ -159,9 +152,9 @@ def remove_node(args: argparse.Namespace) -> int:
 def _fate(vm: Mapping[str, Any]) -> str:
     name = cell(vm["name"])
     if vm["fate"] == "lost":
-        return f"{name} is lost with the node: {cell(vm['why'])}"
+        return f"{name} was lost with the node: {cell(vm['why'])}"
     if vm["fate"] == "restarts":
-        return f"{name} fails over; `novacron vm list` shows where, or why it waits"
+        return f"{name} will fail over; `novacron vm list` shows its new node or why it is waiting"
     return f"{name} can be recovered: novacron vm recover {name} --on NODE"
 
 
@@ -185,12 +178,12 @@ def drain_node(args: argparse.Namespace) -> int:
 
 def _planned(moves: Sequence[Mapping[str, Any]]) -> str:
     if not moves:
-        return "there is no virtual machine here"
+        return "no VMs on this node"
     rows = [[move["vm"], move["node"] or "stays", _takes([move]), move["why"]] for move in moves]
-    text = table(("vm", "to", "takes", "why"), rows, prose=True)
+    text = table(("vm", "destination", "duration", "reason"), rows, prose=True)
     going = [move for move in moves if move["node"]]
     total = _takes(going) if len(going) > 1 else None
-    return f"{text}\nall of them: {total}" if total else text
+    return f"{text}\ntotal: {total}" if total else text
 
 
 def _takes(moves: Sequence[Mapping[str, Any]]) -> str | None:
@@ -200,12 +193,12 @@ def _takes(moves: Sequence[Mapping[str, Any]]) -> str | None:
 
 
 def _moved(names: Sequence[str]) -> str:
-    return f"moved {', '.join(map(cell, names))}" if names else "there was nothing to move"
+    return f"migrated {', '.join(map(cell, names))}" if names else "no VMs to migrate"
 
 
 def undrain_node(args: argparse.Namespace) -> int:
     def said(task: Task) -> str:
-        return f"machines may come to {_name(args)}"
+        return f"{_name(args)} accepts new VMs"
 
     with Work(args) as work:
         return work.carry_out([lambda client: client.post(_at(args, "node/undrain"), None)], said)
@@ -215,15 +208,13 @@ def cordon_node(args: argparse.Namespace) -> int:
     body = {"reason": args.reason} | ({"until": args.until} if args.until else {})
     answer = client_for(args).post(_at(args, "node/cordon"), body)
     undo = f"`novacron node uncordon{' ' + cell(args.node) if args.node else ''}`"
-    ends = (
-        f"that ends at {clock(args.until)}, or with {undo}" if args.until else f"{undo} ends that"
-    )
-    return print_answer(args, answer, f"no new virtual machines come to {_name(args)}; {ends}")
+    ends = f" until {clock(args.until)}" if args.until else ""
+    return print_answer(args, answer, f"{_name(args)} is cordoned{ends}; undo with {undo}")
 
 
 def uncordon_node(args: argparse.Namespace) -> int:
     answer = client_for(args).post(_at(args, "node/uncordon"), None)
-    return print_answer(args, answer, f"virtual machines may come to {_name(args)}")
+    return print_answer(args, answer, f"{_name(args)} accepts new VMs")
 
 
 def show_capacity(args: argparse.Namespace) -> int:
@@ -237,15 +228,15 @@ def _readable(found: Mapping[str, Any]) -> dict[str, str]:
     why = f": {qemu['why']}" if qemu["why"] else ""
     shown = {
         "memory": f"{size(found['memory_committed_bytes'])} of {size(found['memory_limit_bytes'])} "
-        f"given to machines (this host has {size(found['memory_bytes'])})",
-        "processors": f"{found['cpus_committed']} of {found['cpus_limit']} given to machines "
-        f"(this host has {found['cpus']})",
-        "runs on": f"QEMU {qemu['version']} ({qemu['path']}), {qemu['accelerator']}{why}"
+        f"allocated (host has {size(found['memory_bytes'])})",
+        "vCPUs": f"{found['cpus_committed']} of {found['cpus_limit']} allocated "
+        f"(host has {found['cpus']})",
+        "hypervisor": f"QEMU {qemu['version']} ({qemu['path']}), {qemu['accelerator']}{why}"
         if qemu["version"]
         else f"no QEMU{why}",
     }
     if found["cordoned"]:
         reason = f": {found['reason']}" if found["reason"] else ""
         until = f" until {clock(found['until'])}" if found.get("until") else ""
-        shown["cordoned"] = f"no new machines{until}{reason}"
+        shown["cordoned"] = f"no new VMs{until}{reason}"
     return shown
