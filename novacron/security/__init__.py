@@ -1,9 +1,8 @@
 """Keys, roles and tokens, certificates, and the audit log.
 
-``access``  who may do what. Every role is checked by ``decide`` in ``access/policy.py``
-``keys``    the master key, and the keyring that encrypts what a node stores
-``pki``     certificates, the cluster's authority, and joining it
-``audit``   the log of who did what
+``access``: authorization; ``decide`` in ``access/policy.py`` checks every role. ``keys``: the
+master key, and the keyring for encryption at rest. ``pki``: certificates, the cluster CA, and
+joining. ``audit``: the audit log.
 """
 
 from __future__ import annotations

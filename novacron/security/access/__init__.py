@@ -1,2 +1,1 @@
-"""Who may do what. A token gives its holder a role (``token_policy.verify``), and ``policy.decide``
-checks that role against the one table of actions."""
+"""Authentication (``token_policy.verify``) and role-based authorization (``policy.decide``)."""

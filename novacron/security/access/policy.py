@@ -1,16 +1,16 @@
-"""The role check: :data:`RULES` says which role each action needs, and :func:`decide` applies it.
+"""Role-based authorization: :func:`decide` checks the role that :data:`RULES` requires.
 
-``api/rest/gate.py`` calls it for every call by REST, gRPC and WebSocket, and
-``network/authorization.py`` for every request of a peer. A call that one node passes on
-is checked again by the node that answers.
+``api/rest/gate.py`` calls it for every REST, gRPC and WebSocket call, and
+``network/authorization.py`` for every peer request. A forwarded call is checked again by the node
+that handles it.
 
-Each row in ``api/operations`` names its action; a peer's request is an action by its own name. An
+Each row in ``api/operations`` names its action; the action of a peer request is its method name. An
 action without a rule is denied.
 
-A token may be narrowed to *resources* (:mod:`novacron.security.access.resources`). If it names
-tenants, it reaches only those tenants, and likewise for directories. An action that concerns none of
-the kinds it names is denied, except for reading what any viewer may see of the node. So a kind of
-resource that is added later is closed to older narrowed tokens.
+A token may be restricted to *resources* (:mod:`novacron.security.access.resources`): to certain
+tenants or directories. An action that involves none of the kinds the token names is denied, except
+for viewer-level reads of the node. A resource kind added later is therefore closed to existing
+restricted tokens.
 """
 
 from __future__ import annotations
@@ -26,14 +26,13 @@ class Rule(Record):
     """The role that an action needs."""
 
     role: Role | None
-    """The least role of a person or program; None: no such role will do."""
+    """The minimum role of an API client; None denies all API clients."""
     node: bool = False
-    """Whether a node's certificate will do. Nodes are on no ladder: each rule says."""
+    """Whether a node certificate is accepted. The node role is outside the role hierarchy."""
     changes: bool = False
-    """Whether it changes something, and so is in the audit log before it is done."""
+    """Whether the action changes state, and so is audited before it runs."""
     resources: tuple[str, ...] = ()
-    """The kinds of resource it concerns, of :data:`novacron.security.access.resources.KINDS`; none: the node
-    as a whole."""
+    """The resource kinds involved (see ``resources.KINDS``); empty means the whole node."""
 
 
 _TRANSFER = ("tenant", "directory")
@@ -47,28 +46,28 @@ RULES: dict[str, Rule] = {
     "boot.read": Rule(Role.VIEWER),
     "alert.read": Rule(Role.VIEWER),
     "alert.test": Rule(Role.OPERATOR, changes=True),
-    # Addresses, paths and references to secrets: not secret, but a map for an intruder.
+    # Addresses, paths and secret references are not secret, but would help an intruder.
     "configuration.read": Rule(Role.OPERATOR),
     "environment.read": Rule(Role.VIEWER),
     "environment.refresh": Rule(Role.OPERATOR, changes=True),
     "peers.read": Rule(Role.VIEWER),
     "cluster.read": Rule(Role.VIEWER),
-    # A change as far as the audit log goes: it gives out the specs of all VMs.
+    # Audited as a change because it exports the specs of all VMs.
     "cluster.backup": Rule(Role.ADMIN, changes=True),
     "cluster.restore": Rule(Role.ADMIN, changes=True),
     "cluster.recover": Rule(Role.ADMIN, changes=True),
     "dwcp.read": Rule(Role.VIEWER),
     "mode.read": Rule(Role.VIEWER),
     "transfer.read": Rule(Role.VIEWER, resources=_TRANSFER),
-    # An operator, within dwcp.amst.directories. Reading or writing any file of the host is an
-    # administrator's business; the handler looks, because the path is in the body.
+    # Operators are confined to dwcp.amst.directories; other host paths need an administrator. The
+    # handler checks this, because the path is in the request body.
     "transfer.start": Rule(Role.OPERATOR, changes=True, resources=_TRANSFER),
     "transfer.pause": Rule(Role.OPERATOR, changes=True, resources=_TRANSFER),
     "transfer.resume": Rule(Role.OPERATOR, changes=True, resources=_TRANSFER),
     "transfer.cancel": Rule(Role.OPERATOR, changes=True, resources=_TRANSFER),
     "transfer.limit": Rule(Role.OPERATOR, changes=True, resources=_TRANSFER),
-    # Machines, images and tasks. Reaching into a guest (console, exec, port) and taking a copy of its
-    # disks away are changes: they are on record when they begin and when they end.
+    # VMs, images and tasks. Guest access (console, exec, port) and disk export count as changes, so
+    # their start and end are audited.
     "vm.read": Rule(Role.VIEWER),
     "vm.log": Rule(Role.OPERATOR),
     **{
@@ -121,15 +120,15 @@ RULES: dict[str, Rule] = {
     "token.create": Rule(Role.ADMIN, changes=True),
     "token.revoke": Rule(Role.ADMIN, changes=True),
     "token.rotate": Rule(Role.ADMIN, changes=True),
-    # Numbers, times and hashes: an auditor who checks a log needs no further rights.
+    # Only sequence numbers, times and hashes, so an auditor needs no further privileges.
     "anchors.read": Rule(Role.VIEWER),
-    # For join tokens alone, and all that they are for.
+    # The only action that a join token permits.
     "node.join": Rule(Role.JOIN, changes=True),
     "join_token.create": Rule(Role.ADMIN, changes=True),
     "certificate.renew": Rule(Role.ADMIN, changes=True),
     "certificate.revoke": Rule(Role.ADMIN, changes=True),
-    # Between nodes: who knows the newer list of revoked certificates, and a node's own renewal. The
-    # list is signed by the authority, so that it is no matter who passes it on.
+    # CRL exchange between nodes, and renewal of a node's own certificate. The CA signs the CRL, so
+    # any peer may relay it.
     "trust.state": Rule(None, node=True),
     "trust.crl": Rule(None, node=True),
     "trust.authority": Rule(None, node=True),
@@ -138,13 +137,13 @@ RULES: dict[str, Rule] = {
     "trust.holder": Rule(None, node=True),
     "trust.key": Rule(None, node=True, changes=True),
     "trust.issued": Rule(None, node=True, changes=True),
-    # Which nodes each of the two knows; and that its id is in use by another one as well.
+    # Membership exchange, and notice of a duplicate node id.
     "peers.members": Rule(None, node=True),
     "peers.in_use": Rule(None, node=True),
-    # Whether a third node answers a ping, before it is removed.
+    # Ping a third node before it is removed.
     "peers.probe": Rule(None, node=True),
-    # The state that nodes share. What an operator asked for is on record at the node that was asked; what
-    # nodes write themselves, heartbeats among it, is too much for a log. Who keeps it is a change.
+    # Cluster state. Operator requests are audited on the node that received them; node writes such
+    # as heartbeats are too frequent to audit. Membership changes are audited.
     "state.about": Rule(None, node=True),
     "state.read": Rule(None, node=True),
     "state.write": Rule(None, node=True),
@@ -152,13 +151,12 @@ RULES: dict[str, Rule] = {
     "state.gossip": Rule(None, node=True),
     "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
-    # Which cached values have changed: the worst a peer can cause is a reload.
+    # Cache invalidation: the worst a peer can cause is a reload.
     "cache.changed": Rule(None, node=True),
-    # Which authorities are trusted, signed by them; and, signed by each node, that it trusts them.
+    # The signed CA bundle, and each node's signed report that it trusts the bundle.
     "trust.roots": Rule(None, node=True),
     "trust.report": Rule(None, node=True),
-    # What peers ask for. A transfer or a link is a change once, when it begins or is ended by the
-    # peer; what is said in between belongs to it.
+    # Transfers and links are audited when the peer starts or ends them, not for each message.
     "amst.link": Rule(None, node=True, changes=True),
     "amst.close": Rule(None, node=True),
     "amst.rdma": Rule(None, node=True),
@@ -177,8 +175,8 @@ RULES: dict[str, Rule] = {
     "amst.control": Rule(None, node=True, changes=True),
     "amst.pull": Rule(None, node=True, changes=True),
     "amst.stream": Rule(None, node=True, changes=True),
-    # A machine that moves: the node it leaves asks, the one it comes to decides. Taking it over is the
-    # change; what leads there is a task of that node's.
+    # Migration: the source requests, the destination decides. The takeover is audited; the steps
+    # before it are a task on the destination.
     "vm.offer": Rule(None, node=True),
     "vm.spec_version": Rule(None, node=True),
     "vm.prepare": Rule(None, node=True, changes=True),
@@ -190,24 +188,24 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
-    # The node of a machine keeps its replica on another one. The stream of each round is recorded.
+    # Replication of a VM to another node. The stream of each round is audited.
     "replica.begin": Rule(None, node=True),
     "replica.find": Rule(None, node=True),
     "replica.drop": Rule(None, node=True, changes=True),
-    # What a host has and which machines are on it; and what follows the beginning of a long answer.
+    # A host's resources and VMs, and the remainder of a long response.
     "host.read": Rule(None, node=True),
     "host.versions": Rule(None, node=True),
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.probe": Rule(None, node=True),
-    # An image, for a machine that is made on the node that asks.
+    # Send an image for a VM that the requesting node creates.
     "image.send": Rule(None, node=True),
-    # The two steps of deleting an image in the cluster; the node that was asked for it keeps the audit record.
+    # Two-phase image deletion; the node that received the request writes the audit record.
     "image.hold": Rule(None, node=True),
     "image.release": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
-    # A call that another node was asked for. The one that answers judges the caller and records what is
-    # done as if he had asked there: these say only that nodes may pass calls on.
+    # Forwarded calls. The handling node authorizes and audits the original caller; these rules only
+    # allow nodes to forward.
     "vm.obstacles": Rule(None, node=True),
     "operation.call": Rule(None, node=True),
     "operation.stream": Rule(None, node=True),
@@ -215,10 +213,12 @@ RULES: dict[str, Rule] = {
 
 
 class Decision(Record):
+    """The result of an authorization check."""
+
     allowed: bool
     action: str
     why: str
-    """The rule that decided, as a sentence for people."""
+    """The reason, for display."""
     remedy: str = ""
 
 
@@ -228,16 +228,19 @@ def decide(
     resources: Collection[str] | None = None,
     rules: Mapping[str, Rule] | None = None,
 ) -> Decision:
-    """Whether *principal* may do *action*.
+    """Decide whether *principal* is authorized to perform *action*.
 
     Args:
-      resources: ``kind:name`` of everything it is done to; None: not known yet. An action that
-        concerns resources is decided a second time, once they are.
+      resources: ``kind:name`` of every resource involved, or None if not yet known. In that case
+        the action is checked again once they are.
     """
     rule = (RULES if rules is None else rules).get(action)
     if rule is None:
         return Decision(
-            False, action, f"no rule allows {action}", "`novacron access list` has what there is"
+            False,
+            action,
+            f"no rule allows {action}",
+            "list the available actions with `novacron access list`",
         )
     by_role = _by_role(principal.role, action, rule)
     if not by_role.allowed or not is_narrowed(principal.resources):
@@ -252,7 +255,7 @@ def _by_role(role: Role, action: str, rule: Rule) -> Decision:
     remedy = (
         f"use a token with the role {rule.role.value}"
         if rule.role is not None
-        else "only another node may ask for it, over a session"
+        else "send this request from a cluster node over a peer session"
     )
     return Decision(False, action, f"{action} is not allowed for the role {role.value}", remedy)
 
@@ -264,27 +267,29 @@ def _by_resource(
     resources: Collection[str] | None,
     by_role: Decision,
 ) -> Decision:
-    narrowed = "the caller is narrowed to " + (", ".join(patterns) or "nothing")
-    remedy = "use a token for this resource, or one that is not narrowed"
+    narrowed = "the token is restricted to " + (", ".join(patterns) or "nothing")
+    remedy = "use an unrestricted token, or one that covers this resource"
     if not rule.resources:
         if not rule.changes and rule.role is Role.VIEWER:
             return by_role
-        return Decision(False, action, f"{narrowed}, and {action} concerns the whole node", remedy)
+        return Decision(
+            False, action, f"{narrowed}, but {action} applies to the whole node", remedy
+        )
     kinds = [kind for kind in rule.resources if is_narrowed(tuple(patterns), kind)]
     if not kinds:
         of = " or ".join(rule.resources)
-        return Decision(False, action, f"{narrowed}, and {action} takes a {of}", remedy)
+        return Decision(False, action, f"{narrowed}, but {action} applies to a {of}", remedy)
     if resources is None:
         return by_role
     for kind in kinds:
         concerned = [name for name in resources if name.startswith(f"{kind}:")]
         if not concerned:
             return Decision(
-                False, action, f"{narrowed}, and whose {kind} is concerned is not known", remedy
+                False, action, f"{narrowed}, but the {kind} of this request is unknown", remedy
             )
         for name in concerned:
             if not any(matches(pattern, name) for pattern in patterns):
                 return Decision(
-                    False, action, f"{narrowed}, which {name[:200]} is not among", remedy
+                    False, action, f"{narrowed}, which does not include {name[:200]}", remedy
                 )
-    return Decision(True, action, f"{by_role.why}, and so is what it is narrowed to")
+    return Decision(True, action, f"{by_role.why}, and the resources are within the token's scope")

@@ -10,9 +10,9 @@ from novacron.record import Record
 class Role(enum.StrEnum):
     """The roles a caller can have.
 
-    ``viewer`` < ``operator`` < ``admin`` are for people and programs; each may do what the one
-    before may. ``node`` is what a peer's certificate gives; it is on no ladder, so that a stolen
-    node certificate administers nothing and an administrator's token speaks for no node.
+    ``viewer`` < ``operator`` < ``admin`` are for API clients; each includes the one before.
+    ``node`` comes from a peer certificate and is outside that hierarchy, so a stolen node
+    certificate grants no administration and an admin token cannot impersonate a node.
     """
 
     VIEWER = "viewer"
@@ -20,10 +20,10 @@ class Role(enum.StrEnum):
     ADMIN = "admin"
     NODE = "node"
     JOIN = "join"
-    """A join token's: it may ask for its certificate, once, and nothing else."""
+    """The role of a join token, which may only request one node certificate."""
 
     def allows(self, required: Role) -> bool:
-        """Whether a caller with this role may do what *required* is required for."""
+        """Return whether this role includes the permissions of *required*."""
         if self is required:
             return True
         return _RANK.get(self, 0) > _RANK.get(required, len(_RANK))
@@ -41,6 +41,6 @@ class Principal(Record):
     """The id of the token or of the node, as the audit log names it."""
     role: Role
     resources: tuple[str, ...] = ("*",)
-    """Patterns that narrow the role; see :mod:`novacron.security.access.resources`."""
+    """Patterns that restrict the role; see :mod:`novacron.security.access.resources`."""
     address: str = ""
     """The client's IP address, for the audit log of a node that a change is forwarded to."""

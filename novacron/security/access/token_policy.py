@@ -4,10 +4,10 @@ A token is ``<prefix>_<id>_<secret>`` with 256 random bits, and only its SHA-256
 plain hash is enough: stretching is for secrets that people choose. The prefix lets secret scanners
 find a token that leaked, and names the store:
 
-``nct``  a node's own, in a file (:mod:`novacron.security.access.tokens`)
-``ncc``  the cluster's, in the shared database (:mod:`novacron.cluster.tokens`)
-``ncs``  the cluster's, in the shared state (:mod:`novacron.cluster.state_tokens`)
-``ncj``  for one node to join, in a file (:mod:`novacron.security.pki.join_tokens`)
+``nct``  node tokens, in a file (:mod:`novacron.security.access.tokens`)
+``ncc``  cluster tokens, in the shared database (:mod:`novacron.cluster.tokens`)
+``ncs``  cluster tokens, in the cluster state (:mod:`novacron.cluster.state_tokens`)
+``ncj``  join tokens, in a file (:mod:`novacron.security.pki.join_tokens`)
 """
 
 from __future__ import annotations
@@ -32,20 +32,18 @@ CLUSTER_PREFIX = "ncc"
 STATE_PREFIX = "ncs"
 JOIN_PREFIX = "ncj"
 KEEP_DEAD = 30 * 86400.0
-"""Seconds an expired or revoked token stays in the list, so that an operator still finds it."""
+"""How long an expired or revoked token stays listed."""
 LONGEST_NAME = 64
 NAME = rf"[^\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]{{1,{LONGEST_NAME}}}"
-"""No control characters, none that is not seen, and none that turns the line around: people read it."""
+"""Excludes control, invisible and bidirectional override characters."""
 LONGEST_SECRET = 256
 FORMER_LIMIT = 4
-"""Secrets of one token that were replaced and are still accepted. Who rotates more often than that
-within one grace period has a loop in a script, not a reason."""
+"""Replaced secrets still accepted per token. More suggests a script rotating in a loop."""
 LONGEST_TTL = 3650 * 86400.0
 LONGEST_GRACE = 30 * 86400.0
-"""Seconds that a secret which was replaced may still be accepted."""
 
 Former = tuple[bytes, float]
-"""The hash of a secret that was replaced, and until when it is accepted."""
+"""The hash of a replaced secret, and the end of its grace period."""
 
 
 class Token(Record):
@@ -65,10 +63,10 @@ class Token(Record):
         return f"Token({self.id}, {self.role.value})"
 
     def accepts(self, hash: bytes, now: float) -> Literal["current", "former"] | None:
-        """Whether a secret with that *hash* is the token's, or was until lately."""
+        """Return which secret matches *hash*: the current one, a former one in grace, or none."""
         found: Literal["current", "former"] | None = None
         for known, until in self.former:
-            # All are compared, so that how long it takes tells nothing.
+            # Compare them all, to avoid a timing side channel.
             if hmac.compare_digest(known, hash) and now < until:
                 found = "former"
         return "current" if hmac.compare_digest(self.hash, hash) else found
@@ -79,7 +77,7 @@ class Token(Record):
         return "active" if self.expires is None or now < self.expires else "expired"
 
     def describe(self, now: float) -> dict[str, Any]:
-        """For people and the API: no hash."""
+        """Return the token's metadata for display, without its hash."""
         state = self.state(now)
         ends = [until for _, until in self.former if now < until and state == "active"]
         return {
@@ -98,7 +96,7 @@ _NOBODY = Token("", "", Role.VIEWER, b"\0" * 32, 0.0, None)
 
 
 class CreatedToken(Record):
-    """A new secret, for its holder. It cannot be had a second time."""
+    """A new token's id and secret. The secret cannot be retrieved again."""
 
     id: str
     secret: str
@@ -110,18 +108,19 @@ class CreatedToken(Record):
 def new_token(
     prefix: str, name: str, role: str, ttl: float | None, resources: Iterable[str], now: float
 ) -> tuple[Token, CreatedToken]:
-    """A token that is valid for *ttl* seconds, or until it is revoked: the part to store, and the
-    part to hand over.
+    """Create a token and return its stored record and its secret.
+
+    It is valid for *ttl* seconds, or until revoked if *ttl* is None.
 
     Raises:
-      TokenInvalidError: the name, the role, a resource or the time to live makes no sense.
+      TokenInvalidError: The name, role, a resource or the TTL is invalid.
     """
-    # A node proves who it is with its certificate, and joins with a token of another kind.
+    # Nodes authenticate with certificates and join with join tokens.
     if role not in (Role.VIEWER, Role.OPERATOR, Role.ADMIN):
         raise TokenInvalidError(
-            "cannot make the token",
-            why="its role is none of viewer, operator, admin",
-            remedy="choose the least of the three that does",
+            "cannot create the token",
+            why="the role must be viewer, operator or admin",
+            remedy="choose the least privileged role that suffices",
         )
     check_name(name)
     _check_ttl(ttl)
@@ -132,9 +131,8 @@ def new_token(
 
 
 def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Principal | None:
-    """The holder of *token*, if *secret* is its secret and it has neither expired nor been revoked.
-    The outcome is counted in *checks*."""
-    # Without a token something is compared as well, so that the time it takes tells nothing.
+    """Return the principal if *secret* matches an active *token*; count the result in *checks*."""
+    # Compare against a dummy for unknown tokens, to avoid a timing side channel.
     accepted = (token or _NOBODY).accepts(hash_token(secret), now)
     if token is None or accepted is None:
         checks.inc("unknown")
@@ -142,7 +140,7 @@ def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Pri
     if (state := token.state(now)) != "active":
         checks.inc(state)
         return None
-    # Told apart, so that an operator sees whether a secret that was replaced is still in use.
+    # Counted separately, so operators can see whether a replaced secret is still in use.
     checks.inc("accepted" if accepted == "current" else "former")
     return Principal("token", token.id, token.role, token.resources)
 
@@ -150,26 +148,27 @@ def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Pri
 def rotated(
     prefix: str, token: Token, grace: float, ttl: float | None, now: float
 ) -> tuple[Token, CreatedToken]:
-    """*token* with a new secret; the old one is accepted for *grace* seconds more. With *ttl* it is
-    valid that long from *now*, else as long as before.
+    """Return *token* with a new secret; the old secret stays valid for *grace* seconds.
+
+    With *ttl*, the token expires that many seconds after *now*; otherwise its expiry is unchanged.
 
     Raises:
-      TokenNotFoundError: it has expired or was revoked.
-      TokenInvalidError: one of the two times makes no sense.
-      TokenLimitError: it was rotated too often within its grace.
+      TokenNotFoundError: The token is expired or revoked.
+      TokenInvalidError: *grace* or *ttl* is out of range.
+      TokenLimitError: The token was rotated too often within the grace period.
     """
     if not 0 <= grace <= LONGEST_GRACE:
         raise TokenInvalidError(
             "cannot rotate the token",
-            why="the time its old secret is still accepted is not between 0 seconds and 30 days",
-            remedy="choose as long as it takes to put the new one everywhere the old one is",
+            why="the grace period must be between 0 seconds and 30 days",
+            remedy="choose a grace period long enough to deploy the new secret",
         )
     _check_ttl(ttl)
     if (state := token.state(now)) != "active":
         raise TokenNotFoundError(
             f"cannot rotate the token {token.id}",
-            why=f"it is {state}",
-            remedy="list them with `novacron token list`, or make a new one",
+            why=f"the token is {state}",
+            remedy="list tokens with `novacron token list`, or create a new one",
         )
     former = tuple(entry for entry in token.former if now < entry[1])
     if grace:
@@ -177,8 +176,8 @@ def rotated(
     if len(former) > FORMER_LIMIT:
         raise TokenLimitError(
             f"cannot rotate the token {token.id}",
-            why=f"{FORMER_LIMIT} older secrets of it are still accepted",
-            remedy="wait until they are not, or revoke it and make a new one",
+            why=f"{FORMER_LIMIT} previous secrets are still in their grace period",
+            remedy="wait for a grace period to end, or revoke the token and create a new one",
         )
     created = mint(prefix, token.id)
     expires = token.expires if ttl is None else now + ttl
@@ -186,7 +185,7 @@ def rotated(
 
 
 def mint(prefix: str, id: str = "") -> CreatedToken:
-    """A fresh secret, for a new id unless one is given. The log masks it from now on."""
+    """Generate a token secret, and an id if none is given, and redact the secret from logs."""
     id = id or secrets.token_hex(8)
     secret = f"{prefix}_{id}_{secrets.token_urlsafe(32)}"
     register_token(secret)
@@ -194,7 +193,7 @@ def mint(prefix: str, id: str = "") -> CreatedToken:
 
 
 def split_token(text: str, prefix: str = PREFIX) -> str | None:
-    """The id in a token; None when it cannot be a token with *prefix*."""
+    """Return the id part of a token, or None if *text* is not a token with *prefix*."""
     parts = text.split("_", 2)
     if len(text) > LONGEST_SECRET or len(parts) != 3 or parts[0] != prefix or not parts[2]:
         return None
@@ -208,16 +207,16 @@ def hash_token(secret: str) -> bytes:
 def check_name(name: str) -> None:
     if re.fullmatch(NAME, name) is None:
         raise TokenInvalidError(
-            "cannot make the token",
-            why=f"its name is not 1 to {LONGEST_NAME} printable characters",
-            remedy="name it after its user",
+            "cannot create the token",
+            why=f"the token name must be 1 to {LONGEST_NAME} printable characters",
+            remedy="name the token after its user",
         )
 
 
 def _check_ttl(ttl: float | None) -> None:
     if ttl is not None and not 1 <= ttl <= LONGEST_TTL:
         raise TokenInvalidError(
-            "cannot make the token",
-            why="its time to live is not between 1 second and 3650 days",
-            remedy="choose another, or none for a token that does not expire",
+            "cannot create the token",
+            why="the TTL must be between 1 second and 3650 days",
+            remedy="choose a TTL in that range, or omit it for a token that never expires",
         )

@@ -1,6 +1,7 @@
-"""A node's own API tokens in ``secrets/tokens.json``, and the file store that join tokens use too.
+"""Node-local API tokens in ``secrets/tokens.json``, and the file store shared with join tokens.
 
-The node and ``novacron token`` change the same file under a lock; the node sees a change at the next
+The node and ``novacron token`` change the same file under a lock; the node sees a change at the
+next
 request. The rules for tokens are in :mod:`novacron.security.access.token_policy`.
 """
 
@@ -28,11 +29,11 @@ from novacron.security.keys.references import read_secret_file, register_token
 from novacron.security.storage import held, read_document, read_record, write_document, write_file
 
 TOKEN_LIMIT = 1000
-"""Usable tokens in one file. The whole file is read and written at each change."""
+"""Active tokens per file. Every change rewrites the whole file."""
 
 _LOG = logging.getLogger("novacron.security")
 _CHECKS = Counter(
-    "novacron_token_checks_total", "Tokens that were presented, by outcome.", ("outcome",)
+    "novacron_token_checks_total", "Token authentication attempts, by outcome.", ("outcome",)
 )
 
 
@@ -52,23 +53,23 @@ T = TypeVar("T", bound=StoredToken)
 
 
 class TokenFile(ABC, Generic[T]):
-    """Tokens of one kind in a file. Methods that end in ``_blocking`` belong in a worker thread.
+    """A file-backed token store. Call ``*_blocking`` methods from a worker thread.
 
-    A change is durable when it returns. If it raises StorageFailedError, or TokenInvalidError for a
-    damaged file, nothing was changed.
+    Changes are durable on return. On StorageFailedError, or TokenInvalidError for a corrupt file,
+    nothing was changed.
     """
 
     file_name: ClassVar[str]
     versions: ClassVar[tuple[int, ...]]
     kind: ClassVar[str]
     remedy: ClassVar[str]
-    """For the operator who finds the file damaged."""
+    """The remedy shown when the file is corrupt."""
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         self.path = directory.secrets / self.file_name
         self._now = now
-        # One value, since the event loop and a worker thread may replace it at the same time: the
-        # tokens of one file and the stamp of another must never be taken for a pair.
+        # One tuple, replaced atomically: the event loop and a worker thread may both update it, and
+        # the tokens must always match the file stamp.
         self._known: tuple[dict[str, T], documents.Stamp | None] = ({}, None)
 
     @abstractmethod
@@ -79,18 +80,18 @@ class TokenFile(ABC, Generic[T]):
 
     @abstractmethod
     def _current(self) -> dict[str, T]:
-        """The tokens that count now. Costs a ``stat``, and a read when the file has changed."""
+        """Return the current tokens. Costs a ``stat``, plus a read if the file has changed."""
 
     def find(self, id: str | None) -> T | None:
         return self._current().get(id or "")
 
     def list(self) -> list[dict[str, Any]]:
-        """Every token, oldest first, including those that expired or were revoked lately."""
+        """List all tokens, oldest first, including recently expired and revoked ones."""
         found = [token.describe(self._now()) for token in self._current().values()]
         return sorted(found, key=lambda entry: (entry["created"], entry["id"]))
 
     def revoke_blocking(self, id: str) -> None:
-        """Make a token invalid; twice is harmless. Raises TokenNotFoundError if there is none."""
+        """Revoke a token (idempotent). Raises TokenNotFoundError for an unknown id."""
         with self._changing() as tokens:
             token = _existing(tokens, id, "revoke")
             if token.revoked is None:
@@ -100,9 +101,9 @@ class TokenFile(ABC, Generic[T]):
         with self._changing() as tokens:
             if sum(each.state(self._now()) == "active" for each in tokens.values()) >= TOKEN_LIMIT:
                 raise TokenLimitError(
-                    f"cannot make the {self.kind}",
-                    why=f"there are {TOKEN_LIMIT} usable ones already",
-                    remedy="revoke some with `novacron token revoke`",
+                    f"cannot create the {self.kind}",
+                    why=f"the limit of {TOKEN_LIMIT} active tokens is reached",
+                    remedy="revoke unused tokens with `novacron token revoke`",
                 )
             self._save({**tokens, token.id: token})
 
@@ -113,14 +114,14 @@ class TokenFile(ABC, Generic[T]):
             yield self._load() or {}
 
     def _load(self) -> dict[str, T] | None:
-        """Read the file; None if there is none."""
+        """Load the tokens from the file, or return None if it does not exist."""
         stamp = documents.stamp(self.path)
         try:
             if (body := read_document(self.path, *self.versions)) is None:
                 return None
             tokens = {token.id: token for token in map(self._decode, body["tokens"])}
         except (ValueError, KeyError, TypeError) as exc:
-            why = str(exc) if isinstance(exc, ValueError) else "a field is missing or wrong"
+            why = str(exc) if isinstance(exc, ValueError) else "a field is missing or invalid"
             raise TokenInvalidError(
                 f"cannot read the {self.kind}s {self.path}", why=why, remedy=self.remedy
             ) from exc
@@ -145,10 +146,7 @@ class Tokens(TokenFile[Token]):
     file_name = "tokens.json"
     versions = (1, 2)
     kind = "API token"
-    remedy = (
-        "restore the file from a backup, or start the node: it sets the file aside and makes a new "
-        "administrator's token"
-    )
+    remedy = "restore the file from a backup, or start the node to quarantine it and create a new admin token"
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         super().__init__(directory, now=now)
@@ -158,11 +156,12 @@ class Tokens(TokenFile[Token]):
         self._masked: set[int] = set()
 
     def open_blocking(self, *, create: bool = True) -> tuple[bool, list[str]]:
-        """Read the tokens; the first boot makes one for the administrator. Returns whether it did,
-        and warnings for the operator.
+        """Load the tokens, creating the admin token on first boot.
+
+        Returns whether it was created, and warnings for the operator.
 
         Raises:
-          SecretReferenceError: ``secrets/admin.token`` is open to others.
+          SecretReferenceError: ``secrets/admin.token`` is accessible to other users.
         """
         warnings = []
         try:
@@ -173,13 +172,12 @@ class Tokens(TokenFile[Token]):
                 raise
             where = self._directory.quarantine(self.path)
             warnings.append(
-                f"The API tokens were damaged ({exc.why}) and lie in {where} now: none of them is "
-                f"valid any more. A new administrator's token is in {self.admin_path}."
+                f"The API token file was corrupt ({exc.why}) and has been moved to {where}; its tokens are no longer valid. A new admin token is in {self.admin_path}."
             )
             remove_durably(self.admin_path)
         with self._changing():
-            # The secret is written before its hash: a crash between the two leaves a file that the
-            # next boot adopts, never a token that nobody knows.
+            # Write the secret before its hash: a crash in between leaves a file that the next boot
+            # adopts, rather than a token whose secret is lost.
             id, secret = self._first_secret()
             hash = token_policy.hash_token(secret)
             self._save({id: Token(id, "first administrator", Role.ADMIN, hash, self._now(), None)})
@@ -197,10 +195,10 @@ class Tokens(TokenFile[Token]):
         return created
 
     def authenticate(self, secret: str) -> Principal | None:
-        """The holder of *secret*; None if the token is unknown, has expired or was revoked."""
+        """Return the principal for *secret*, or None if it is unknown, expired or revoked."""
         holder = token_policy.verify(self.find(split_token(secret)), secret, self._now(), _CHECKS)
         if holder is not None and hash(secret) not in self._masked:
-            # From now on a log line that quotes a request cannot give it away.
+            # Redact the secret from any log line that quotes a request.
             self._masked.add(hash(secret))
             register_token(secret)
         return holder
@@ -208,19 +206,19 @@ class Tokens(TokenFile[Token]):
     def create_blocking(
         self, name: str, role: str, ttl: float | None = None, resources: Iterable[str] = EVERYTHING
     ) -> CreatedToken:
-        """Store a :func:`token_policy.new_token`. Raises TokenLimitError if there are too many."""
+        """Create and store an API token. Raises TokenLimitError if there are too many."""
         token, created = token_policy.new_token(PREFIX, name, role, ttl, resources, self._now())
         self._add(token)
         return created
 
     def rotate_blocking(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
-        """Give a token a new secret; see :func:`token_policy.rotated`."""
+        """Give a token a new secret; see :func:`token_policy.rotate_token`."""
         with self._changing() as tokens:
             before = _existing(tokens, id, "rotate")
             token, created = token_policy.rotated(PREFIX, before, grace, ttl, self._now())
             self._save({**tokens, id: token})
             if self._is_in_admin_file(id):
-                # After the hash: until then the old secret in this file is the valid one.
+                # Written after the hash: until then, the old secret in this file is the valid one.
                 write_file(self.admin_path, f"{created.secret}\n".encode())
         return created
 
@@ -240,15 +238,14 @@ class Tokens(TokenFile[Token]):
         stamp = documents.stamp(self.path)
         if stamp not in (self._known[1], self._complained):
             try:
-                why = "the file is gone" if self._load() is None else ""
+                why = "the file is missing" if self._load() is None else ""
             except SecurityError as exc:
                 why = exc.why
             self._complained = stamp if why else False
             if why:
-                # Keeping what was read before is the safe side: revoked tokens stay revoked.
+                # Fail safe by using the cached tokens: revoked tokens stay revoked.
                 _LOG.error(
-                    "The API tokens in %s changed and cannot be read; the ones read before stay in "
-                    "use. Restore the file from a backup.",
+                    "cannot reload the API tokens from %s; still using the previously loaded tokens; restore the file from a backup",
                     self.path,
                     extra={"why": why},
                 )
@@ -280,7 +277,7 @@ def _existing(tokens: dict[str, T], id: str, verb: str) -> T:
     if id not in tokens:
         raise TokenNotFoundError(
             f"cannot {verb} the token {id[:32]!r}",
-            why="there is no token with this id",
-            remedy="list them with `novacron token list`; for a cluster token, add --cluster",
+            why="no token has this id",
+            remedy="list tokens with `novacron token list`; for a cluster token, add --cluster",
         )
     return tokens[id]

@@ -1,1 +1,1 @@
-"""The audit log: written, kept, checked and exported."""
+"""The audit log: writing, retention, verification and export."""

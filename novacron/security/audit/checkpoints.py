@@ -1,4 +1,4 @@
-"""Checkpoints of the audit log kept outside the node, and how a log is verified against them.
+"""Verification of the audit log against checkpoints stored outside the node.
 
 A record's hash covers every record before it. So a checkpoint that matches proves the whole log up
 to its record, and one that does not match shows that this record or an earlier one was changed.
@@ -21,7 +21,7 @@ from novacron.security.audit.files import audit_files, first_seq, last_record, t
 from novacron.security.audit.record import parse
 
 MOST_LISTED: Final = 5
-"""Mismatches that are listed one by one. After a rewrite none matches, and the first says it all."""
+"""After a rewrite no checkpoint matches, so the first few mismatches are enough."""
 
 
 class AnchorsInvalidError(SecurityError, InvalidError):
@@ -31,13 +31,13 @@ class AnchorsInvalidError(SecurityError, InvalidError):
 
 
 class AuditCheckpoint(Record):
-    """The log of *node_id* ended with the record *seq*, whose hash was *hash*."""
+    """The sequence number and hash of the last record in a node's audit log at some time."""
 
     node_id: str
     seq: int
     hash: str
     recorded: float
-    """Seconds since the epoch, by the clock of the node."""
+    """Seconds since the epoch, by the node's clock."""
 
     @property
     def when(self) -> str:
@@ -48,17 +48,17 @@ class AuditCheckpoint(Record):
 
 
 def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
-    """The anchors in *document*, as ``novacron audit anchors --json`` prints it.
+    """Parse the anchors in *document*, the output of ``novacron audit anchors --json``.
 
     Args:
-      where: For the error.
+      where: The source to name in errors.
 
     Raises:
-      AnchorsInvalidError: it is something else.
+      AnchorsInvalidError: The document is malformed.
     """
     entries = document.get("anchors") if isinstance(document, dict) else None
     if not isinstance(entries, list):
-        raise _no_anchors(where, 'it is not {"anchors": [...]}')
+        raise _no_anchors(where, 'expected {"anchors": [...]}')
     found = []
     for number, entry in enumerate(entries):
         try:
@@ -67,23 +67,23 @@ def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
                 raise TypeError
             found.append(AuditCheckpoint(*fields, documents.from_text(entry["recorded"])))
         except (TypeError, KeyError, ValueError):
-            why = f"number {number} has not node_id, seq, hash and recorded"
+            why = f"entry {number} needs valid node_id, seq, hash and recorded fields"
             raise _no_anchors(where, why) from None
     return found
 
 
 def read_anchors_file(path: Path) -> list[AuditCheckpoint]:
-    """The checkpoints in the file *path*.
+    """Read audit checkpoints from a JSON file.
 
     Raises:
-      AnchorsInvalidError: it cannot be read, or holds something else.
+      AnchorsInvalidError: The file is unreadable or malformed.
     """
     try:
         document = json.loads(path.read_bytes())
     except OSError as exc:
         raise _no_anchors(str(path), exc.strerror or type(exc).__name__) from exc
     except (ValueError, RecursionError):
-        raise _no_anchors(str(path), "it is not JSON") from None
+        raise _no_anchors(str(path), "invalid JSON") from None
     return read_anchors(document, str(path))
 
 
@@ -91,16 +91,15 @@ def _no_anchors(where: str, why: str) -> AnchorsInvalidError:
     return AnchorsInvalidError(
         f"cannot read anchors from {where}",
         why=why,
-        remedy="make the list with `novacron audit anchors --node ID --json` on a node that shares "
-        "the database",
+        remedy="export the anchors with `novacron audit anchors --node ID --json` on a node that shares the database",
     )
 
 
 class Comparison:
-    """Compares one node's checkpoints with its log, while the log is read from its beginning.
+    """Compares a node's checkpoints with its audit log as the log is read from the start.
 
     Args:
-      after: Anchors up to the record with this number are left out.
+      after: Ignore anchors up to this sequence number.
     """
 
     def __init__(self, anchors: Iterable[AuditCheckpoint], after: int = 0) -> None:
@@ -111,19 +110,19 @@ class Comparison:
         self._found: dict[int, str] = {}
 
     def see(self, seq: int, hash: str) -> None:
-        """Note a record of the log whose own hash is right."""
+        """Remember the hash of a verified audit record if an anchor refers to it."""
         if seq in self._wanted:
             self._found[seq] = hash
 
     def judge(
         self, first: int | None, last: int, *, filtered: bool = False
     ) -> tuple[dict[str, Any], list[tuple[int, str]]]:
-        """A summary, and the findings: each with the number of its checkpoint's record, or 0.
+        """Return the comparison summary and its findings, as (anchor seq or 0, message) pairs.
 
         Args:
-          first: The number of the first record; None: there is none.
-          last: That of the last.
-          filtered: Records were left out: one that an anchor is of need not be there.
+          first: The sequence number of the first record; None if the log is empty.
+          last: The sequence number of the last record.
+          filtered: Whether the log was filtered, so that anchored records may be absent.
         """
         fitting = [a for a in self._given if self._found.get(a.seq) == a.hash]
         differing = [a for a in self._given if self._found.get(a.seq, a.hash) != a.hash]
@@ -132,12 +131,14 @@ class Comparison:
         newest = fitting[-1] if fitting else None
         wrong = [(each.seq, self._differs(each, fitting)) for each in differing[:MOST_LISTED]]
         if more := differing[MOST_LISTED:]:
-            text = f"{len(more)} more anchors up to this one, of {more[-1].when}, do not fit"
+            text = (
+                f"{len(more)} more anchors do not match, up to the one recorded at {more[-1].when}"
+            )
             wrong.append((more[-1].seq, text))
         if beyond:
             wrong.append((beyond[-1].seq, _beyond(beyond[-1], last)))
         if not self._given:
-            wrong.append((0, "there is no anchor to hold the log against"))
+            wrong.append((0, "no anchors to verify the log against"))
         elif not fitting and not wrong:
             wrong.append((self._given[-1].seq, _nothing_proven(self._given[-1], first)))
         document = {
@@ -154,42 +155,33 @@ class Comparison:
     def _differs(self, anchor: AuditCheckpoint, fitting: list[AuditCheckpoint]) -> str:
         before = [a for a in fitting if a.seq < anchor.seq]
         proven = (
-            f"up to record {before[-1].seq}, anchored at {before[-1].when}, nothing was changed"
+            f"the log is intact up to record {before[-1].seq}, anchored at {before[-1].when}"
             if before
-            else "no anchor before it fits"
+            else "no earlier anchor matches"
         )
-        return (
-            f"the log has the hash {self._found[anchor.seq]} there, and {anchor.hash} was anchored "
-            f"at {anchor.when}: this record, or one before it, was made anew since; or somebody "
-            f"else wrote the anchor ({proven})"
-        )
+        return f"the record has hash {self._found[anchor.seq]}, but {anchor.hash} was anchored at {anchor.when}: this or an earlier record was rewritten, or the anchor is forged ({proven})"
 
 
 def _beyond(newest: AuditCheckpoint, last: int) -> str:
     missing = f"{last + 1}" if newest.seq == last + 1 else f"{last + 1} to {newest.seq}"
-    return (
-        f"the log ends with record {last}, and {newest.seq} was anchored at {newest.when}: missing at "
-        f"the end: {missing}. The end was cut off, or this is an older copy"
-    )
+    return f"the log ends at record {last}, but record {newest.seq} was anchored at {newest.when} (missing: {missing}): the log was truncated, or this is an older copy"
 
 
 def _nothing_proven(newest: AuditCheckpoint, first: int | None) -> str:
-    begins = "has no record" if first is None else f"begins with record {first}"
-    return (
-        f"the log {begins}, and the newest anchor is older, of {newest.when}, or its record is not "
-        "there: the anchors prove nothing of it"
-    )
+    begins = "is empty" if first is None else f"begins with record {first}"
+    return f"the log {begins} and does not contain the record of the newest anchor ({newest.when}), so the anchors cannot verify it"
 
 
 def stored_hash(directory: Path, seq: int) -> str | None:
-    """The hash of the record *seq* in the log in *directory*; empty where it is not there, or damaged; None
-    where the log begins after it: its file went because it was old, or somebody removed it.
+    """Read the hash of record *seq* from the audit log in *directory*.
 
-    Blocks. One near the end of its file is read from there, in a millisecond; for others the file is read
-    up to it, 64 MiB in 50 ms.
+    Returns "" if the record is missing or corrupt, and None if the log starts after it (its file
+    expired or was removed).
+
+    Blocks: about 1 ms for a record near the end of its file, otherwise 50 ms per 64 MiB scanned.
 
     Raises:
-      OSError: the disk refuses.
+      OSError: The log cannot be read.
     """
     files = audit_files(directory)
     holding = [path for path in files if first_seq(path) <= seq]

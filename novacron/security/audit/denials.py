@@ -1,8 +1,8 @@
-"""The budget for denials in the audit log: some are recorded one by one, the rest are counted.
+"""Rate limiting of access denials in the audit log.
 
-Anybody who reaches a port can be denied as often as the network lets him, and a record is some 500
-bytes and a write to the disk. So each source has a budget for each window, all together have one, and
-what is above it becomes one record that says how many there were, of whom, and since when.
+Anyone who can reach a port can cause denials at network speed, each costing about 500 bytes and a
+disk write. Each window therefore has a per-source and a total budget; the excess becomes one
+summary record with counts, sources and duration.
 """
 
 from __future__ import annotations
@@ -12,14 +12,13 @@ from typing import Any
 from novacron.address import host_of
 
 WINDOW = 60.0
-"""Seconds. A summary comes at most so late, and a source that erred is back to whole records by then."""
+"""The maximum delay of a summary, and the interval at which budgets reset."""
 PER_SOURCE = 10
-"""Denials of one source recorded in full in a window: a person who mistypes makes fewer."""
+"""Denials per source and window that are recorded in full; enough for human typos."""
 IN_ALL = 60
-"""Denials of all sources. At 500 bytes each the most an attacker fills is 45 MB a day, however many addresses
-he has."""
+"""Across all sources. At 500 bytes each, this caps an attacker at 45 MB a day."""
 NAMED = 20
-"""Sources a summary counts by name; the rest together."""
+"""Sources listed individually in a summary; the rest share one count."""
 
 
 class DenialBudget:
@@ -35,12 +34,14 @@ class DenialBudget:
 
     @property
     def left_out(self) -> int:
-        """Denials that were counted and are in no summary yet."""
+        """The number of suppressed denials not yet reported in a summary."""
         return sum(self._left_out.values()) + self._others
 
     def admit(self, source: str, now: float) -> bool:
-        """Whether a denial of *source*, an address with or without a port, is recorded in full; if
-        not it is counted. *now*: seconds of a monotonic clock."""
+        """Return whether a denial may be recorded in full; otherwise count it as suppressed.
+
+        *source* is an address with an optional port; *now* is monotonic time in seconds.
+        """
         if now - self._started >= WINDOW:
             self._started, self._recorded = now, 0
             self._by_source = {}
@@ -60,11 +61,11 @@ class DenialBudget:
         return False
 
     def due(self, now: float) -> bool:
-        """Whether there is something to say, and it is time."""
+        """Return whether suppressed denials have waited a full window."""
         return self.left_out > 0 and now - self._first >= WINDOW
 
     def take(self) -> dict[str, Any]:
-        """The summary of what was counted, which starts anew."""
+        """Return the summary of suppressed denials and reset the counts."""
         summary = {
             "denials": self.left_out,
             "seconds": round(self._last - self._first, 3),
@@ -75,7 +76,7 @@ class DenialBudget:
         return summary
 
     def put_back(self, summary: dict[str, Any], now: float) -> None:
-        """*summary* could not be recorded: its denials are in the next one."""
+        """Carry the denials of a summary that could not be written over to the next one."""
         if not self.left_out:
             self._first = self._last = now
         self._others += int(summary["denials"])

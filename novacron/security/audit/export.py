@@ -1,8 +1,8 @@
-"""The audit log for other systems: which records, and in which format. Pure.
+"""Filtering and formatting of audit records for export. No I/O.
 
-JSON lines are the log's own lines. CSV holds every field, the hash and the details included, so that
-:func:`line_of_row` gives the line back and a verification works on it as well. CEF (ArcSight Common
-Event Format, version 0) is for collectors that speak it, and loses what it has no field for.
+JSON Lines output is the log's own format. CSV contains every field, so :func:`row_to_line` can
+rebuild the line and the export can be verified. CEF (ArcSight Common Event Format, version 0) is
+for SIEM collectors and drops data it has no field for.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from novacron.security.audit.record import COLUMNS, parse
 FORMATS = ("jsonl", "csv", "cef")
 
 _FORMULA = re.compile(r"'*(?:[\t\r\n]|\s*[=+@-])")
-"""How a cell begins that a spreadsheet would compute. It gets an apostrophe, also before those it has:
-so exactly one can be taken away again."""
+"""Matches a cell that a spreadsheet would evaluate. Such a cell always gets one more leading
+apostrophe, so the escaping is reversible."""
 
 _SEVERITIES = {"denied": 6, "failure": 5}
 _NOTABLE = ("audit.restarted", "audit.head_rebuilt", "audit.repaired", "audit.lost")
-"""Actions that should wake somebody: the log was touched, or has a hole."""
+"""High-severity actions: the log was tampered with or has a gap."""
 
 
 class Selection(Record):
-    """A filter for records; every field must fit. Empty texts and None fit everything."""
+    """An audit record filter. All fields must match; empty strings and None match anything."""
 
     after: int = 0
     since: float | None = None
-    """Seconds since the epoch; records of that instant are in."""
+    """Inclusive, in seconds since the epoch."""
     until: float | None = None
-    """Likewise; records of that instant are out."""
+    """Exclusive, in seconds since the epoch."""
     actor: str = ""
     action: str = ""
     """A prefix, like :attr:`actor`."""
@@ -45,11 +45,11 @@ class Selection(Record):
 
     @property
     def is_everything(self) -> bool:
-        """Whether nothing is left out but what is before a record."""
+        """Whether no filter other than *after* is set."""
         return self._replace(after=0) == Selection()
 
     def takes(self, record: dict[str, Any]) -> bool:
-        """Whether *record* is among them; a time that cannot be read fits no bound."""
+        """Return whether *record* passes the filter. An invalid timestamp fails any time bound."""
         if record.get("seq", 0) <= self.after:
             return False
         if not str(record.get("action")).startswith(self.action):
@@ -70,12 +70,12 @@ class Selection(Record):
 
 
 def header(format: str) -> str:
-    """The text before the first record."""
+    """Return the header line of the export *format*, if it has one."""
     return _row(COLUMNS) if format == "csv" else ""
 
 
 def render(record: dict[str, Any], line: bytes, format: str, version: str) -> str:
-    """One record, with its line's end. *line*: as it stands in the log; *version*: of the product."""
+    """Format an audit record for export, given its raw log *line* and the product *version*."""
     if format == "csv":
         values = {**record, "details": documents.canonical(record["details"]).decode()}
         cells = [str(values[column]) for column in COLUMNS]
@@ -86,19 +86,19 @@ def render(record: dict[str, Any], line: bytes, format: str, version: str) -> st
 
 
 def is_csv(first_line: bytes) -> bool:
-    """Whether an exported file that begins so is CSV."""
+    """Return whether *first_line* is the header of a CSV audit export."""
     return first_line.strip() == _row(COLUMNS).strip().encode()
 
 
 def line_of_row(row: list[str]) -> bytes:
-    """The log's line for a row of CSV; a row that is none gives one that is none either."""
+    """Rebuild the audit log line from a CSV row; an invalid row yields an invalid line."""
     plain = [cell.removeprefix("'") if _FORMULA.match(cell) else cell for cell in row]
     line = _line(plain)
     if plain != row:
         try:
             parse(line)
         except ValueError:
-            return _line(row)  # Earlier releases added no apostrophe: it is the text's own.
+            return _line(row)  # Earlier releases did not escape: the apostrophe is data.
     return line
 
 
@@ -107,8 +107,8 @@ def _line(row: list[str]) -> bytes:
         record: dict[str, Any] = dict(zip(COLUMNS, row, strict=True))
         record["seq"] = int(record["seq"])
         record["details"] = json.loads(record["details"])
-        # In one spelling alone, as the log's lines: of a field that is there twice people might read
-        # the first, and the hash be that of the second.
+        # Require the canonical encoding, as in the log: with a duplicate key, a reader might see
+        # the first value while the hash covers the second.
         if [str(record["seq"]), documents.canonical(record["details"]).decode()] != [
             row[COLUMNS.index("seq")],
             row[COLUMNS.index("details")],
@@ -149,18 +149,18 @@ def _milliseconds(time: Any) -> str:
     try:
         return str(round(documents.from_text(time) * 1000))
     except ValueError:
-        # Damaged. The record goes out all the same, and a verification of the log finds it.
+        # Export the corrupt record anyway; log verification will report it.
         return ""
 
 
 def _address(source: str) -> dict[str, str]:
-    """The fields for where it came from; a peer's address has a port."""
+    """Return the CEF fields for a source address with an optional port."""
     host, port = partition_address(source)
     try:
         version = ipaddress.ip_address(host).version
     except ValueError:
         return {"shost": source}
-    # CEF keeps IPv6 apart, in a custom field.
+    # CEF puts IPv6 addresses in a custom field.
     named = {"src": host} if version == 4 else {"c6a2Label": "source", "c6a2": host}
     return named | ({"spt": port} if port and port.isdecimal() else {})
 

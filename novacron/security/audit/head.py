@@ -1,8 +1,8 @@
-"""The head of the audit log: number and hash of its last record, kept in another directory.
+"""The audit log head: the sequence number and hash of the last record, stored separately.
 
-Without it, cutting records off the end would leave a valid chain. The file has two slots, written
-in turn and in place, each with a checksum: a crash spoils at most the one being written, and an
-append costs one fdatasync here instead of the three that replacing the file takes.
+Without it, truncating the log would leave a valid chain. The file has two checksummed slots,
+written alternately in place: a crash corrupts at most one, and an append costs one fdatasync
+instead of the three needed to replace the file.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ class HeadSlot(Record):
 
 
 class AuditHead:
-    """The head file. Blocks; the caller holds the audit log's lock."""
+    """The audit log's head file. Methods block; the caller must hold the audit log lock."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def read(self) -> HeadSlot | None:
-        """The newest slot that holds; None when there is no file.
+        """Return the newest valid slot of the head file, or None if the file does not exist.
 
         Raises:
-          ValueError: no slot holds.
-          OSError: it cannot be read.
+          ValueError: Both slots are corrupt.
+          OSError: The file cannot be read.
         """
         try:
             data = self.path.read_bytes()
@@ -48,11 +48,11 @@ class AuditHead:
             with contextlib.suppress(ValueError):
                 found.append(read_record(HeadSlot, documents.decode(data[start:][:SLOT_BYTES])))
         if not found:
-            raise ValueError("both halves of the audit log's head are damaged")
+            raise ValueError("both slots of the audit log head are corrupt")
         return max(found, key=lambda slot: (slot.seq, slot.generation))
 
     def write(self, generation: int, seq: int, hash: str) -> None:
-        """Raises ``OSError``."""
+        """Write the slot for *generation* and sync it to disk. Raises OSError on failure."""
         slot = documents.encode(HeadSlot(generation, seq, hash)._asdict()).ljust(SLOT_BYTES)
         try:
             descriptor = os.open(self.path, os.O_WRONLY | os.O_CLOEXEC)
