@@ -1,10 +1,12 @@
-"""DWCP, the protocol by which nodes move VM disks, memory and state to each other.
+"""DWCP, the protocol that transfers VM disks, memory and state between nodes.
 
 ``amst`` is the transport: ``transfers`` of files over ``links`` between nodes, whose interface is
-``link.py``. ``hde`` compresses and deduplicates, ``acp`` avoids congestion, ``pba`` predicts bandwidth.
+``link.py``. ``hde`` compresses and deduplicates, ``acp`` avoids congestion, ``pba`` predicts
+bandwidth.
 ``guest_memory.py`` sends the pages of a migrating VM.
 
-Pages and chunks are encrypted in C: ``nc_stream_seal`` in ``native/src/nc_amst_encryption.c``, with keys
+Pages and chunks are encrypted in C: ``nc_stream_seal`` in ``native/src/nc_amst_encryption.c``, with
+keys
 from ``amst/links/negotiation.py``. A node without the C extension uses TLS (``amst/links/v1``).
 """
 

@@ -15,45 +15,46 @@ from novacron.record import Record
 
 SAME_HOST: Final = "same-host"
 MIXED: Final = "mixed"
-"""The name of a hybrid path in the answers about links."""
+"""The name of a hybrid path in link status responses."""
 UNMEASURED: Final = "unmeasured"
 
 CUBIC: Final = "cubic"
 BBR: Final = "bbr"
 DCTCP: Final = "dctcp"
 CHOICES: Final = (DCTCP, BBR, CUBIC)
-"""What a node may ask another one to use; anything else is an operator's word, and holds for one end."""
+"""Algorithms a peer may request; any other must be configured and applies to one end only."""
 
 
 class Policy(Record):
-    """What an operator, and the kernel, allow."""
+    """The congestion control algorithms that the configuration and the kernel allow."""
 
     setting: str = "auto"
-    """``dwcp.amst.congestion``: the name of one overrides everything."""
+    """``dwcp.amst.congestion``; naming an algorithm overrides the automatic choice."""
     dctcp: bool = False
     """``dwcp.acp.dctcp``."""
     mode: str = "auto"
-    """The network mode that holds for the path."""
+    """The network mode of the path."""
     permitted: frozenset[str] = frozenset(CHOICES)
-    """What this process may use, of :data:`CHOICES`."""
+    """The subset of :data:`CHOICES` that this process may use."""
 
 
 class PathClass(Record):
     name: str
     """The path's mode (:data:`MIXED` for hybrid), ``same-host``, or ``unmeasured``."""
     congestion: str
-    """Wanted; empty: the kernel's own."""
+    """The preferred algorithm; empty for the kernel default."""
     why: str
 
 
 def choose(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
-    """Args:
-    measure: None where nothing was measured.
-    local: The address is one of this host's own.
+    """Classify a path and choose its congestion control algorithm.
+
+    Args:
+      local: The peer's address belongs to this host.
     """
     name, seen = _describe(measure, local)
     if policy.setting != "auto":
-        return PathClass(name, policy.setting, f"{seen}; dwcp.amst.congestion says so")
+        return PathClass(name, policy.setting, f"{seen}; set by dwcp.amst.congestion")
     congestion, why = _suited(name, short_and_clean(measure), policy)
     return PathClass(name, congestion, f"{seen}; {why}" if why else seen)
 
@@ -62,16 +63,18 @@ def _describe(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
     if local or (measure is not None and measure.same_host):
         return SAME_HOST, "on the same host"
     if measure is None or not measure.measured:
-        return UNMEASURED, "the path was not measured yet"
-    seen = f"round trip {milliseconds(measure.min_rtt_us)}"
+        return UNMEASURED, "the path has not been measured yet"
+    seen = f"RTT {milliseconds(measure.min_rtt_us)}"
     if measure.segments:
-        seen += f", {measure.loss:.2%} lost"
+        seen += f", {measure.loss:.2%} loss"
     return MIXED if measure.mode == HYBRID else measure.mode or UNMEASURED, seen
 
 
 def short_and_clean(measure: PathMeasure | None) -> bool | None:
-    """Whether DCTCP and CUBIC do well on the path right now; None if it was not measured. The path's
-    mode is not enough for that: it tolerates some loss, and lags by its cool-down."""
+    """Return whether the path has low RTT and low loss, or None if it is unmeasured.
+
+    DCTCP and CUBIC need both. The path's mode tolerates some loss and lags by its cool-down.
+    """
     if measure is None or not measure.measured:
         return None
     return measure.min_rtt_us < NEAR_US and measure.loss < LOSSY
@@ -84,7 +87,7 @@ def _suited(name: str, short: bool | None, policy: Policy) -> tuple[str, str]:
         if not policy.dctcp:
             return _permitted(policy, CUBIC, "dwcp.acp.dctcp is off")
         if policy.mode == INTERNET:
-            return _permitted(policy, CUBIC, "no dctcp in mode internet")
+            return _permitted(policy, CUBIC, "dctcp is not used in internet mode")
         return _permitted(policy, DCTCP)
     return _permitted(policy, BBR)
 
@@ -101,38 +104,45 @@ def _permitted(policy: Policy, wanted: str, why: str = "") -> tuple[str, str]:
 def confirm(
     wanted: str, *, ecn: bool, rtt_us: float, measured: bool, policy: Policy
 ) -> tuple[str, str]:
-    """What a connection that is made gets instead of *wanted*, and why; *wanted* and nothing where it
-    is what it should be. Only DCTCP depends on what the two ends agreed on.
+    """Return the algorithm to use once connected, and the reason if it is not *preferred*.
+
+    Only DCTCP depends on what the handshake negotiated.
 
     Args:
-      rtt_us: The least that the connection itself measured; 0: none.
-      measured: The path is known to be a datacenter's, which one round trip of a handshake on a busy
-        host does not disprove.
+      rtt_us: The connection's minimum RTT; 0 if unknown.
+      measured: The path is known to be a datacenter path, which one slow handshake on a busy host
+        does not disprove.
     """
     if wanted != DCTCP or policy.setting != "auto":
         return wanted, ""
     if not ecn:
-        return _permitted(policy, CUBIC, "the other end did not agree on ECN")
+        return _permitted(policy, CUBIC, "the peer did not negotiate ECN")
     if not measured and rtt_us >= NEAR_US:
-        why = f"no dctcp over a wide-area hop: the round trip is {milliseconds(rtt_us)}"
+        why = f"dctcp is not used on a wide-area path: the RTT is {milliseconds(rtt_us)}"
         return _permitted(policy, BBR, why)
     return wanted, ""
 
 
 def accept(asked: str, own: PathClass, short: bool | None, policy: Policy) -> tuple[str, str]:
-    """The algorithm for accepted connections whose other end uses *asked* (empty: unknown), and why it
-    differs from that. *short*: see :func:`short_and_clean`."""
+    """Return the algorithm for accepted connections, and the reason if it is not *requested*.
+
+    *requested* is the peer's algorithm, empty if unknown. For *short*, see
+    :func:`is_short_and_clean`.
+    """
     if policy.setting != "auto":
-        return own.congestion, "dwcp.amst.congestion says so" if own.congestion != asked else ""
+        return own.congestion, "set by dwcp.amst.congestion" if own.congestion != asked else ""
     if asked not in CHOICES or asked == own.congestion:
         return own.congestion, ""
     if asked == DCTCP:
         if not policy.dctcp:
-            return own.congestion, "asked for dctcp: dwcp.acp.dctcp is off"
+            return own.congestion, "dctcp requested, but dwcp.acp.dctcp is off"
         if own.name == SAME_HOST or short is False or policy.mode == INTERNET:
-            return own.congestion, f"asked for dctcp: no datacenter's path ({own.why})"
+            return (
+                own.congestion,
+                f"dctcp requested, but the path is not a datacenter path ({own.why})",
+            )
     if asked not in policy.permitted:
-        return own.congestion, f"asked for {asked}: this process may not use it"
+        return own.congestion, f"{asked} requested, but this process may not use it"
     return asked, ""
 
 

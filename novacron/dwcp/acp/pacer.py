@@ -1,7 +1,7 @@
-"""Paces a link: applies the queue controller's verdicts and the configured weights.
+"""Paces a link: applies the queue controller's decisions and the configured weights.
 
-Only the end that sends acts. It is asked to look every interval while there is something to send, and
-reads what the kernel knows of each connection, some 20 us each; nothing here runs for a chunk.
+Only the sender acts. While there is data to send, it polls TCP_INFO of each connection once per
+interval (about 20 us each); nothing here runs per chunk.
 """
 
 from __future__ import annotations
@@ -16,22 +16,24 @@ from novacron.dwcp.acp.queue import QueueController, Sample, State, Verdict
 from novacron.dwcp.link import StreamStatistics, Traffic
 
 INTERVAL: Final = 0.05
-"""Seconds. Twice as many could not be told from the noise of timers, half as many see a queue late."""
+"""Sampling twice as often measures timer noise; half as often detects a queue late."""
 MANY_STREAMS: Final = 32
 """A link with more streams is sampled half as often, since each stream costs time."""
 IDLE_INTERVAL: Final = 0.25
-"""While there is nothing to send."""
 RESTS_AFTER: Final = 10.0
-"""Seconds without sending after which the path has to be found out anew."""
+"""Idle time after which the path's rate must be measured again."""
 SAME_PACE: Final = 0.01
-"""A change of the pace by less is none."""
+"""Relative changes of the pacing rate below this are ignored."""
 UNKNOWN_RTT: Final = 0xFFFFFFFF
 """The kernel's value before it has measured a round trip."""
 LOSS_BASED: Final = "cubic"
 REGAINING: Final = ("reno", "bbr", "reno")
-"""What BBR leaves behind is a window for a path without a queue, a small one where others keep it full,
-from which CUBIC would need half a minute to its share. Reno doubles it each round trip up to the slow
-start threshold, which BBR takes away when it begins; CUBIC would stop at the first sign of delay."""
+"""Algorithms to set in turn to regain a fair share of a contested path.
+
+BBR leaves a small window when other flows keep the queue full, from which CUBIC would need half a
+minute to reach its share. Reno doubles it each RTT up to the slow start threshold, which BBR clears
+when it starts; CUBIC would leave slow start at the first sign of delay.
+"""
 
 
 REGAIN_AGAIN: Final = 0.2
@@ -54,10 +56,10 @@ class PacedLink(Protocol):
 
 
 class Pacer:
-    """Paces one link. Call :meth:`observe`, then wait for as many seconds as it says.
+    """Paces one link. Call :meth:`poll`, then sleep for the seconds it returns.
 
     Args:
-      off: Why the link is not paced; empty where it is.
+      off: The reason why pacing is disabled; empty if it is enabled.
     """
 
     def __init__(self, link: PacedLink, settings: AcpSettings, *, off: str) -> None:
@@ -74,11 +76,11 @@ class Pacer:
         self._acked: dict[int, int] = {}
         self._applied = NOTHING
         self._before: dict[int, str] = {}
-        """Congestion control of the streams that use another one now, by stream."""
+        """The original congestion control of each stream that was switched, by stream id."""
         self._regain_at = 0.0
-        """When regaining begins anew."""
+        """When slow start is next restarted."""
         self.why_not = ""
-        """Why a stream could not be made to yield to loss."""
+        """Why a stream could not be switched to loss-based congestion control."""
         for traffic, weight in (
             (Traffic.STATE, settings.weights.state),
             (Traffic.MIGRATION, settings.weights.migration),
@@ -88,10 +90,11 @@ class Pacer:
 
     @property
     def binding(self) -> bool:
-        """Whether pacing limits the link, so that more streams would be of no use."""
+        """Whether pacing limits the link, so that more streams would not help."""
         return self._applied.binding
 
     def observe(self) -> float:
+        """Sample the link, update its pacing and return the seconds until the next poll."""
         now = trio.current_time()
         if self.off or self._link.transport != "tcp":
             self._apply(NOTHING, ())
@@ -112,7 +115,7 @@ class Pacer:
 
     def statistics(self) -> dict[str, Any]:
         controller = self._controller
-        off = self.off or ("" if self._link.transport == "tcp" else "RDMA has no queue to pace for")
+        off = self.off or ("" if self._link.transport == "tcp" else "RDMA links are not paced")
         return {
             "state": str(State.OFF) if off else str(controller.state),
             "why": off or (controller.history[-1].why if controller.history else self.why_not),
@@ -134,7 +137,7 @@ class Pacer:
         }
 
     def _sample(self, streams: Sequence[StreamStatistics], seconds: float) -> Sample | None:
-        """None for the first interval, whose beginning is not known."""
+        """Build the link's sample for the last interval; return None for the first interval."""
         before, self._acked = self._acked, {s.id: s.acked_bytes for s in streams}
         if not before:
             return None
@@ -170,7 +173,7 @@ class Pacer:
 
     def _yield_to_loss(self, streams: Sequence[StreamStatistics], names: tuple[str, ...]) -> None:
         now = trio.current_time()
-        # A loss ends the doubling: it begins anew.
+        # A loss ends slow start, so restart it.
         again = names == REGAINING and now >= self._regain_at
         if again:
             self._regain_at = now + max(REGAIN_AGAIN, REGAIN_ROUND_TRIPS * self._controller.rtt)

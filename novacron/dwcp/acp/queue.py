@@ -1,16 +1,14 @@
-"""The queue controller: decides how fast a link sends, so that no queue builds on its path. Pure.
+"""The queue controller: sets a link's pacing rate so that no queue builds on its path. Pure.
 
-A queue on the path shows as round trips longer than the least one. The pace follows the rate at which
-data arrives, corrected by how far the queue is from a small target: above it less is sent than arrives,
-so that the queue shrinks before anything is lost; below it more, faster the longer nothing comes of it.
+A queue shows as an RTT above the minimum RTT. The pacing rate follows the delivery rate, corrected
+by the queue's distance from a small target: above the target it is lower, so that the queue drains
+before anything is lost; below it is higher, and grows faster the longer no queue appears.
 
-Where each part comes from: reacting to delay rather than loss, in steps proportional to the delay, and
-growing faster after several intervals without a queue, is TIMELY (Mittal et al., SIGCOMM 2015). A target
-that is smaller for a link that sends more, by which transfers that share a queue come to equal rates, is
-Swift's flow scaling (Kumar et al., SIGCOMM 2020). Slowing down once after the start and from time to
-time, to see the path without a queue of one's own, is LEDBAT++ (draft-irtf-iccrg-ledbat-plus-plus). The
-window of the least round trip, and a mode for paths where others fill the queue whatever we do, are
-Copa's (Arun and Balakrishnan, NSDI 2018).
+Sources: proportional response to delay, and faster growth after several intervals without a queue,
+are from TIMELY (Mittal et al., SIGCOMM 2015). A smaller target for faster links, which makes
+competing transfers converge, is Swift's flow scaling (Kumar et al., SIGCOMM 2020). Initial and
+periodic slowdowns to measure the minimum RTT are from LEDBAT++ (draft-irtf-iccrg-ledbat-plus-plus).
+The windowed minimum RTT and the competitive mode are from Copa (Arun and Balakrishnan, NSDI 2018).
 """
 
 from __future__ import annotations
@@ -24,112 +22,104 @@ from novacron.record import Record
 
 LEAST_TARGET: Final = 0.15
 MOST_TARGET: Final = 0.8
-"""Queueing delay that is aimed at, in least round trips: for a link that sends much, and little. With the
-larger one a smoothed round trip is still below twice the least one."""
+"""Bounds of the target queueing delay, in minimum RTTs, for fast and slow links. Both keep the
+smoothed RTT below twice the minimum."""
 MIDDLE_BPS: Final = 10e6
-"""Bytes a second at which the target is half a least round trip."""
+"""The rate at which the target is half the minimum RTT."""
 TARGET_SLOPE: Final = 0.12
-"""What the target loses each time the rate is e times larger, in least round trips. Transfers that share
-a queue see the same one, and the larger one finds it too long: the steeper, the sooner are they equal."""
+"""Decrease of the target, in minimum RTTs, per e-fold increase of the rate. Of transfers that share
+a queue the faster one backs off first; a steeper slope converges sooner."""
 SHORTEST_PATH: Final = 0.001
-"""Seconds of least round trip below which a link is not paced. What this end sees of such a path in an
-interval is the bursts of its own streams and the hosts' timers, several times the path, and a pace that
-yielded to those would never come back: measured, it cost half of a 200 Mbit/s path of 0.4 ms. Marks of the
-switches are what keeps queues short there."""
+"""Links with a lower minimum RTT are not paced. Their samples are dominated by bursts and timer
+noise, and a rate that backed off would never recover (measured: half of a 200 Mbit/s, 0.4 ms path
+lost). ECN marking keeps queues short there."""
 TARGET_FLOOR: Final = 0.0025
-"""Seconds; less is a matter of bursts and of the hosts' timers, not of the path's queue."""
+"""Smaller delays come from bursts and host timers, not from the path's queue."""
 RESPONSE: Final = 3
-"""Intervals, or round trips where they are longer, within which a queue is corrected. What is seen is up
-to two of them old, which a quicker response would answer with oscillation."""
+"""Steps (an interval or an RTT, whichever is longer) in which a queue is corrected. Samples are up
+to two steps old, so a faster response would oscillate."""
 DEEPEST_CUT: Final = 0.4
-"""Share of the rate, in one interval."""
+"""Fraction of the rate, per interval."""
 STEEPEST_GROWTH: Final = 0.25
 GENTLE_GROWTH: Final = 0.01
-"""Share of the rate, in one interval, as long as the queue is below its target at all."""
+"""Fraction of the rate, per interval, while the queue is below its target."""
 PATIENCE: Final = 5
-"""Intervals, or round trips, without a queue after which the growth accelerates."""
+"""Steps without a queue after which growth accelerates."""
 BINDING: Final = 0.85
-"""Share of the pace that arrives above which the pace is what holds the link."""
+"""Ratio of delivery rate to pacing rate above which pacing is what limits the link."""
 HEADROOM: Final = 1.5
-"""The pace stays within so many times of what arrives, to be a bound at once when it is needed."""
+"""Cap on the pacing rate as a multiple of the delivery rate, so that it can limit at once."""
 SLOW_SHARE: Final = 0.25
-"""Share of the rate, for the slowdown after the start, when others may hold a queue that is taken for the
-path; and half of the rate for the later ones, which need only empty our own."""
+"""Fraction of the rate in the initial slowdown, when a standing queue may hide the minimum RTT.
+Later slowdowns only need to drain this link's own queue."""
 DRAIN_SHARE: Final = 0.5
 CONTESTED: Final = 0.65
-"""When so little arrives of what did at the beginning of a queue, because less was sent, and the queue is
-still there, then it is another sender's."""
+"""If backing off cuts delivery to this fraction and the queue remains, other flows fill it."""
 ALONE_GETS: Final = 1.15
-"""Times what is sent arrives, at least, while a queue that nobody else fills is drained."""
+"""Minimum ratio of delivery rate to pacing rate while an uncontested queue drains."""
 YIELDED: Final = 0.8
-"""Share of that rate which must have been sent before: otherwise it is the path that carries less."""
+"""The pacing rate must have fallen to this fraction; otherwise the path itself slowed down."""
 STAYS: Final = 0.7
-"""Share of the queue; one that shrinks more is draining already."""
+"""A queue that has shrunk below this fraction of its peak is already draining."""
 BEST_LASTS: Final = 20.0
-"""Seconds in which the best rate is forgotten."""
 REGAINED: Final = 0.4
-"""Share of the best rate: beside one other flow half of it is a fair share, and what is seen is a round trip, in
-which the window doubles, behind."""
+"""Fraction of the best rate at which regaining ends. Half is fair against one other flow, and
+samples lag by one RTT, in which the window doubles."""
 LONGEST_REGAIN: Final = 2.0
-"""Seconds."""
 FIRST_PROBE: Final = 4.0
 LAST_PROBE: Final = 15.0
-"""Seconds between two looks whether others still fill the queue."""
+"""Bounds of the interval between probes for competing flows."""
 PROBE_SHARE: Final = 0.6
-"""Share of the rate, and intervals or round trips that it lasts."""
+"""Fraction of the rate that is sent during a probe."""
 PROBE_STEPS: Final = 4
 LONGEST_PROBE: Final = 1.0
-"""Seconds."""
 ALONE: Final = 0.75
-"""Share of what the queue has to lose in a probe where nobody else fills it. Beside one other flow with an
-equal rate it loses half of it."""
+"""Fraction of the expected drain that a probe must see to rule out competing flows. With one other
+flow at the same rate it sees half."""
 FREE_AFTER: Final = 2.0
-"""Seconds without a queue, and with less than the pace allows, until more streams may be of use."""
+"""Time with no queue and delivery below the pacing rate after which more streams may help."""
 CALM: Final = 1.0
-"""Seconds without a queue after which nobody fills it any more."""
+"""Time without a queue after which competing flows are considered gone."""
 SHORTEST: Final = 0.001
-"""Seconds of an interval that says anything."""
 WEIGHT: Final = 0.4
-"""Weight of the newest interval in the rate that arrives."""
+"""Weight of the newest sample in the smoothed delivery rate."""
 LONGEST_START: Final = 3.0
-"""Seconds to find the rate. A link that began among others may never have seen the path without a queue."""
+"""Limit on start-up. A link that started among other flows may never see an empty queue."""
 LEAST_PACE: Final = 16 * 1024
-"""Bytes a second. Below it no acknowledgements come that would tell that the queue is gone."""
+"""Below this, too few ACKs arrive to show that the queue has drained."""
 HISTORY: Final = 32
 
 WINDOW: Final = 10.0
-"""Seconds the least round trip is believed; a path changes about as often."""
+"""How long the minimum RTT stays valid; paths change about this often."""
 BELIEVED: Final = 2 * WINDOW
 CONTESTED_BELIEVED: Final = 6 * WINDOW
 NEAR: Final = 1.3
-"""As long the kernel's least round trip is believed although no smoothed one came so near to it: others
-may keep the queue from draining for a while, but the path may also be a longer one now."""
+"""The kernel's minimum RTT expires unless a smoothed RTT comes within this factor of it in time:
+other flows may keep the queue full for a while, but the route may also have changed."""
 SAME: Final = 1.05
-"""A round trip within this of the least one shows that it is still the path's."""
+"""An RTT within this factor of the minimum confirms that minimum."""
 LONGEST_DRAIN: Final = 0.5
-"""Seconds."""
 MOST_NOISE: Final = 0.003
-"""Seconds that round trips may be longer than the kernel's least one without a queue: packets leave in
-bursts and hosts are busy, which on a short path is more than the path. A pace that yielded to that would
-never come back. A queue of less than 5 ms harms nobody (CoDel, RFC 8289, 4.4)."""
+"""RTT above the kernel's minimum that is attributed to bursts and busy hosts, not to a queue.
+Backing off for it would never recover, and a queue under 5 ms is harmless (CoDel, RFC 8289, 4.4).
+"""
 
 
 class LeastRtt:
-    """The least round trip of the path.
+    """A windowed filter for the minimum RTT of a path.
 
-    It is the least smoothed one of a window, in which the slowdowns show what is without a queue, but at
-    most a little more than the kernel's own. That is exact, and is believed as long as smoothed round trips
-    come close to it at least within some windows; after that the path is another one.
+    The value is the lowest smoothed RTT in the window, capped slightly above the kernel's minimum.
+    That one is exact, but expires if no smoothed RTT comes close to it for several windows.
     """
 
     def __init__(self) -> None:
         self._smoothed: deque[tuple[float, float]] = deque()
-        """Times and round trips, both rising: only what can still become the least one."""
+        """A monotonic queue of (time, RTT): only samples that can still become the minimum."""
         self._kernel = 0.0
         self._near_at = 0.0
-        """When a round trip near the kernel's was seen last."""
+        """When an RTT near the kernel's minimum was last seen."""
         self.seen_at = 0.0
-        """When a round trip as short as the least one was seen last."""
+        """When the minimum RTT was last confirmed."""
 
     @property
     def value(self) -> float:
@@ -137,7 +127,7 @@ class LeastRtt:
         return min(self._kernel + MOST_NOISE, smoothed) if self._kernel else smoothed
 
     def take(self, now: float, smoothed: float, kernel: float, believed: float) -> None:
-        """*kernel* is 0 where the kernel knows none."""
+        """Add an RTT sample; *kernel* is the kernel's minimum RTT, or 0 if unknown."""
         while self._smoothed and self._smoothed[-1][1] >= smoothed:
             self._smoothed.pop()
         self._smoothed.append((now, smoothed))
@@ -151,7 +141,7 @@ class LeastRtt:
             self.seen_at = now
 
     def touch(self, now: float) -> None:
-        """The least round trip was measured anew."""
+        """Record that the minimum RTT was just measured again."""
         self.seen_at = now
 
     def forget(self) -> None:
@@ -161,43 +151,42 @@ class LeastRtt:
 
 class State(enum.StrEnum):
     START = "start"
-    """Not paced: congestion control looks for the rate."""
+    """Not paced: congestion control probes for the rate."""
     SLOW = "slow"
-    """For a moment, to measure the least round trip."""
+    """Briefly slowed down to measure the minimum RTT."""
     HOLD = "hold"
     """Paced, so that the queue stays at its target."""
     CONTEST = "contest"
-    """Others fill the queue: not paced, one flow among theirs."""
+    """Other flows fill the queue: not paced, competing with them."""
     PROBE = "probe"
-    """The same, slower for a moment, to see whether they still do."""
+    """Briefly slowed down to detect whether other flows still fill the queue."""
     OFF = "off"
-    """Fairness is greedy: queues do not matter."""
+    """Fairness is greedy: queueing delay is ignored."""
 
 
 class Sample(Record):
-    """One interval of what this end sends on a link."""
+    """Send-side measurements of a link over one interval."""
 
     seconds: float
     delivered_bytes: int
-    """Acknowledged by the other end's kernel, headers of frames included."""
+    """Bytes acknowledged by TCP, including frame headers."""
     smoothed_rtt: float
-    """Seconds: the median of the streams that sent; 0 where it is not known."""
+    """The median over the streams that sent, in seconds; 0 if unknown."""
     least_rtt: float
-    """The least that any stream measured in its life."""
+    """The lowest RTT that any stream has measured, in seconds."""
 
 
 class Verdict(Record):
     pace_bps: int
-    """Bytes a second of all streams; 0: none."""
+    """Bytes per second over all streams; 0 for no limit."""
     senders: int
-    """Streams to send on; 0: all."""
+    """The number of streams to send on; 0 for all."""
     loss_based: bool
-    """Use a congestion control that yields to loss alone."""
+    """Use loss-based congestion control."""
     regain: bool
-    """First one that doubles its window each round trip until something is lost: what was yielded
-    before others were noticed is taken back."""
+    """Run slow start first, to regain the bandwidth yielded before competition was detected."""
     binding: bool
-    """The pace, or the yielding to others, holds the link: more streams would be of no use."""
+    """Pacing or competition limits the link, so more streams would not help."""
 
 
 class Change(Record):
@@ -209,11 +198,11 @@ class Change(Record):
 
 
 class QueueController:
-    """Give it each interval with :meth:`observe`; it answers with what to do.
+    """Computes a link's pacing from its queueing delay; call :meth:`observe` each interval.
 
     Args:
-      fairness: ``dwcp.acp.fairness``: how the link behaves beside flows that fill the queue. ``transfer``: one
-        flow. ``flow``: as many as it has streams. ``greedy``: it never yields to delay.
+      fairness: ``dwcp.acp.fairness``: how to compete with flows that fill the queue. ``transfer``:
+        as one flow. ``flow``: as one flow per stream. ``greedy``: never back off on delay.
     """
 
     def __init__(self, fairness: str) -> None:
@@ -228,49 +217,49 @@ class QueueController:
         self._shrinks = False
         """The queue shrank in the last interval."""
         self._step = 0.0
-        """Seconds in which what was changed can be seen."""
+        """Seconds until a rate change shows in the samples."""
         self._newest = 0.0
-        """Bytes a second that arrived in the last interval."""
+        """The delivery rate of the last interval, in bytes per second."""
         self._rate = 0.0
-        """What arrives, smoothed; while the queue is ours alone or empty, what the path carries."""
+        """The smoothed delivery rate; the path's capacity while there are no competing flows."""
         self._share = 0.0
-        """The rate that the pace is made from."""
+        """The rate from which the pacing rate is derived."""
         self._pace = 0.0
         self._paces: deque[tuple[float, float]] = deque(maxlen=64)
-        """The recent paces, each with the time it began."""
+        """Recent (start time, pacing rate) pairs."""
         self._over = 0
-        """Intervals in succession with more queue than the target."""
+        """Consecutive intervals with the queue above its target."""
         self._empty_for = 0.0
         """Seconds without a queue."""
         self._began = 0.0
         self._free_for = 0.0
-        """Seconds that something other than the pace or the path's rate held the link."""
+        """Seconds for which neither pacing nor the path has limited the link."""
         self._until = 0.0
-        """The end of a state that ends by itself."""
+        """When the current timed state ends."""
         self._episode: _Episode | None = None
         self._probe_every = FIRST_PROBE
         self._probe_at = 0.0
         self._best = 0.0
-        """The best rate of the last while, in bytes a second."""
+        """The best recent delivery rate, in bytes per second."""
         self._regain_until = 0.0
         self._regain_from = 0.0
-        """What arrives until then was sent on all streams."""
+        """Data delivered before this time was still sent on all streams."""
         self._left_at = -inf
-        """When others did not fill the queue any more. Where they do again soon after, as beside a flow
-        that empties a short queue each time it loses something, the next look waits long."""
+        """When competition last ended. If it resumes soon (a flow that empties a short queue on
+        each loss), the next probe is delayed."""
         self._left_rate = 0.0
         self._look_at = 0.0
         self._look: tuple[float, float] | None = None
-        """When a probe began to show, and the queue then."""
+        """The time and queueing delay at which the probe took effect."""
 
     @property
     def least_rtt(self) -> float:
-        """Seconds; 0 before anything was measured."""
+        """The minimum RTT in seconds; 0 before the first sample."""
         return self._least.value
 
     @property
     def queue(self) -> float:
-        """Seconds that the path's queue takes."""
+        """The current queueing delay in seconds."""
         return max(0.0, self.rtt - self._least.value)
 
     def observe(self, sample: Sample) -> Verdict:
@@ -309,24 +298,22 @@ class QueueController:
         )
 
     def rest(self) -> None:
-        """Nothing was sent for so long that what is known of the rate is none any more."""
+        """Discard the rate and RTT estimates after an idle period."""
         if self.state in (State.OFF, State.START):
             return
         self._least.forget()
         self._rate = self._share = self._pace = 0.0
         self._over = 0
         self._began = self._now
-        self._enter(State.START, "nothing was sent for a while")
+        self._enter(State.START, "the link was idle")
 
     def _leave_alone(self) -> None:
         if self.state is not State.START or not self.history:
             self._pace = 0.0
             self._began = self._now
-            self._enter(
-                State.START, f"the path is shorter than {_ms(SHORTEST_PATH)}: it is not paced"
-            )
+            self._enter(State.START, f"not paced: the minimum RTT is below {_ms(SHORTEST_PATH)}")
 
-    # What the path shows -----------------------------------------------------------------------
+    # Measurement -------------------------------------------------------------------------------
 
     def _measure(self, sample: Sample) -> None:
         contested = self.state in (State.CONTEST, State.PROBE)
@@ -355,12 +342,12 @@ class QueueController:
     # States ------------------------------------------------------------------------------------
 
     def _start(self) -> None:
-        # One interval may be an accident, unless it is a large one.
+        # One interval above the target may be noise, unless it is far above.
         if self._over >= 2 or self.queue > 2 * self.target:
             self._share = self._rate
-            why = f"a queue of {_ms(self.queue)} came: the rate is found"
+            why = f"queueing delay reached {_ms(self.queue)}: bottleneck rate found"
         elif self._now - self._began >= LONGEST_START:
-            why = "no queue came yet: to see whether the least round trip is without one"
+            why = "no queue seen yet: slowing down to measure the minimum RTT"
         else:
             return
         self._share = self._rate
@@ -375,11 +362,11 @@ class QueueController:
         if self._now < self._until:
             return
         self._least.touch(self._now)
-        self._rate = self._share  # what arrived meanwhile says nothing about the path
+        self._rate = self._share  # the slowdown's delivery rate is not the path's
         self._pace = self._share
         self._empty_for = 0.0
         self._episode = None
-        self._enter(State.HOLD, f"the least round trip is {_ms(self._least.value)}")
+        self._enter(State.HOLD, f"the minimum RTT is {_ms(self._least.value)}")
 
     def _hold(self, seconds: float) -> None:
         free = self._is_empty() and not self._binds()
@@ -390,42 +377,42 @@ class QueueController:
             self._slow_down(
                 DRAIN_SHARE,
                 self._step + 2 * self.queue + seconds,
-                "to measure the least round trip again",
+                "measuring the minimum RTT again",
             )
             return
         error = self.target - self.queue
         change = max(error / (RESPONSE * self._step), -DEEPEST_CUT)
         if self._over:
-            # There is a queue: what arrives is what the path has for us, unless the queue shrinks
-            # because we sent less than we might, as BBR does for a fifth of a second every ten.
+            # With a queue, the delivery rate is this link's share of the path, unless the queue is
+            # shrinking because the link under-sent, as in BBR's ProbeRTT (200 ms every 10 s).
             if not (self._shrinks and self._newest < CONTESTED * self._pace_then()):
                 self._share += WEIGHT * (self._newest - self._share)
         elif self._binds():
-            # Less arriving than before says nothing about the path as long as no queue comes of it: it
-            # may be a host that was busy for a moment, and a pace that followed would not come back.
+            # Without a queue, a lower delivery rate may just be a briefly busy host, and a pacing
+            # rate that followed it would not recover.
             self._share = max(self._share, self._rate)
             waited = self._empty_for / self._step
             change = max(change * max(1.0, waited - PATIENCE), GENTLE_GROWTH)
         else:
-            # Something else holds the link; the pace keeps within reach.
+            # Something else limits the link; keep the pacing rate close to the delivery rate.
             change = 0.0
             self._share = max(min(self._share, HEADROOM * self._best), LEAST_PACE)
         self._pace = self._share * (1 + min(change, STEEPEST_GROWTH))
         self._paces.append((self._now, self._pace))
 
     def _contested(self) -> bool:
-        """Whether less was sent, less arrives, and the queue is still there."""
+        """Enter ``CONTEST`` and return True if backing off did not drain the queue."""
         if self._over == 0:
             self._episode = None
             return False
         if self._episode is None:
-            # Beside a flow that empties the queue with each loss, several short ones count as one.
+            # Against a flow that empties the queue on each loss, merge short episodes.
             before = self._left_rate if self._now - self._left_at < 2 * LAST_PROBE else 0.0
             self._episode = _Episode(max(self._rate, before))
         episode = self._episode
         episode.queue = max(episode.queue, self.queue)
         if self._shrinks and self._newest > ALONE_GETS * self._pace_then():
-            # More arrives than is sent: the queue shrinks and is ours, and this is the path's rate.
+            # Delivery exceeds sending: this link's own queue is draining at the path's rate.
             episode.rate, episode.followed_at = self._newest, inf
         elif (
             self._rate >= CONTESTED * episode.rate
@@ -445,13 +432,12 @@ class QueueController:
         self._episode = None
         self._enter(
             State.CONTEST,
-            f"{_ms(self.queue)} of queue stayed while this link went from "
-            f"{_mbit(episode.rate)} to {_mbit(self._rate)}: others fill it",
+            f"queueing delay stayed at {_ms(self.queue)} while the link slowed from {_mbit(episode.rate)} to {_mbit(self._rate)}: other flows fill the queue",
         )
         return True
 
     def _pace_then(self) -> float:
-        """What was in force when that was sent which arrived in the last interval."""
+        """Return the pacing rate at which the last interval's delivered data was sent."""
         then = self._now - self._step - self.rtt
         while len(self._paces) > 1 and self._paces[1][0] <= then:
             self._paces.popleft()
@@ -462,38 +448,38 @@ class QueueController:
             self._regain_until = 0.0
         if self._empty_for >= CALM:
             self._share = self._rate
-            self._leave("there was no queue for a while")
+            self._leave("the queue stayed empty")
         elif self._now >= self._probe_at:
             self._share = self._rate
             self._pace = self._share * PROBE_SHARE
             self._until = self._now + min(PROBE_STEPS * self._step, LONGEST_PROBE)
             self._look = None
             self._look_at = self._now + self._step
-            self._enter(State.PROBE, "whether others still fill the queue")
+            self._enter(State.PROBE, "probing for competing flows")
 
     def _probe(self) -> None:
-        """Alone, the queue shrinks by exactly what is not sent."""
+        """Evaluate a probe: without competing flows, the queue drains by what is not sent."""
         if self._look is None and self._now >= self._look_at:
             self._look = self._now, self.queue
         if self._look is not None and self._now >= self._until:
             at, queue = self._look
             due = (1 - PROBE_SHARE) * (self._now - at)
             if due > 0 and queue - self.queue >= ALONE * min(due, queue):
-                self._leave(f"{_ms(queue - self.queue)} of queue went when this link slowed down")
+                self._leave(f"queueing delay fell by {_ms(queue - self.queue)} in the probe")
                 return
             self._rate = self._share
             self._probe_every = min(2 * self._probe_every, LAST_PROBE)
             self._probe_at = self._now + self._probe_every
-            self._enter(State.CONTEST, f"others hold {_ms(self.queue)} of queue")
+            self._enter(State.CONTEST, f"other flows cause {_ms(self.queue)} of queueing delay")
         elif self.queue <= self.target:
-            self._leave("the queue went when this link slowed down")
+            self._leave("the queue drained in the probe")
 
     def _leave(self, why: str) -> None:
         self._rate = self._pace = self._share
         self._empty_for = 0.0
         self._episode = None
         self._left_at, self._left_rate = self._now, self._share
-        self._enter(State.HOLD, f"{why}: nobody else fills it")
+        self._enter(State.HOLD, f"{why}: no competing flows")
 
     def _enter(self, state: State, why: str) -> None:
         self.state = state
@@ -501,19 +487,19 @@ class QueueController:
 
 
 class _Episode:
-    """A queue above the target."""
+    """A period in which the queue stays above its target."""
 
     def __init__(self, rate: float) -> None:
         self.rate = rate
-        """What arrived at its beginning."""
+        """The delivery rate when the period began."""
         self.queue = 0.0
-        """The longest."""
+        """The peak queueing delay."""
         self.followed_at = inf
-        """Since when what arrives follows what is sent."""
+        """Since when the delivery rate has followed the pacing rate down."""
 
 
 def target_delay(rate_bps: float, least_rtt: float) -> float:
-    """Seconds of queue to aim at."""
+    """Return the target queueing delay in seconds."""
     share = 0.5 - TARGET_SLOPE * log(max(rate_bps, 1.0) / MIDDLE_BPS)
     return max(min(max(share, LEAST_TARGET), MOST_TARGET) * least_rtt, TARGET_FLOOR)
 

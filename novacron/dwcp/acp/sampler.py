@@ -1,9 +1,7 @@
-"""Samples the path to every peer once a second: pings of the session, and what the kernel knows of the
-session's connection and of the data connections.
+"""Samples the path to every peer once a second, from session pings and TCP_INFO.
 
-Sampling reads what others measured: it sends nothing, but for a round of pings when a peer is new or
-its path seems to be another one all at once. All is bounded: peers and connections looked at in one
-round, pings asked for, and what is kept.
+Sampling is passive, except for a burst of pings when a peer is new or its path seems to have
+changed. Peers and connections per round, pings and history are all bounded.
 """
 
 from __future__ import annotations
@@ -25,18 +23,16 @@ from novacron.network.session import PeerSession
 logger = logging.getLogger("novacron.dwcp")
 
 SESSIONS_A_ROUND: Final = 256
-"""Peers looked at in one round, in turn; some 20 us each."""
+"""Sampled round-robin; about 20 us each."""
 STREAMS_A_ROUND: Final = 512
-"""Data connections looked at in one round, whole links in turn; some 30 us each."""
+"""Sampled round-robin by whole links; about 30 us each."""
 MOST_PATHS: Final = 1024
 REMEMBERED: Final = 60.0
-"""Seconds a path is kept for after its session ended: most come back at once."""
+"""How long a path is retained after its session ends; most peers reconnect at once."""
 BURST_PINGS: Final = 10
 BURST_INTERVAL: Final = 0.1
-"""Ten samples, over a second."""
 BURST_PAUSE: Final = 2.0
-"""Seconds between two bursts with one peer, so that a path full of spikes costs five pings a second
-and no more, while one that changed is known after three bursts."""
+"""Limits a spiky path to five pings a second; a changed path is detected after three bursts."""
 BURSTS_A_ROUND: Final = 16
 
 
@@ -63,22 +59,22 @@ class _Path:
         self.host = _host(session)
         self.window = PathWindow(samples)
         self.seen = 0
-        """Of the session's round trips."""
+        """The number of the session's RTT samples already consumed."""
         self.present_at = trio.current_time()
         self.burst_at: float | None = None
 
     def take(self, session: PeerSession) -> None:
-        """The peer's session is another one now, by the same way."""
+        """Switch to the peer's new session, which uses the same path."""
         self.session = session
         self.seen = 0
 
 
 class PathSampler:
-    """Run with :meth:`run`, from when there is time; :meth:`measure` may be asked at any time.
+    """Samples the paths to all peers in :meth:`run`; :meth:`measure` may be called at any time.
 
     Args:
-      links: The links of this node now.
-      judge: Told of every measure; None where nobody judges.
+      links: Returns this node's current links.
+      judge: Notified of every measurement, if given.
     """
 
     def __init__(
@@ -97,12 +93,12 @@ class PathSampler:
         self._link_turn = 0
 
     def measure(self, peer: str) -> PathMeasure | None:
-        """What is known of the path to *peer*; None where nothing was sampled."""
+        """Return the measurements of the path to *peer*, or None if it was never sampled."""
         path = self._paths.get(peer)
         return self._measure(peer, path) if path is not None else None
 
     async def run(self) -> None:
-        """Until cancelled. Nothing that goes wrong in it ends it: it only looks on."""
+        """Sample paths until cancelled; errors are logged and never end the loop."""
         failing = False
         while True:
             try:
@@ -115,13 +111,13 @@ class PathSampler:
                     continue
                 failing = False
             except Exception:
-                if not failing:  # the next round, a second later, most likely fails as this one
-                    logger.exception("a round of sampling the paths failed")
+                if not failing:  # log once: the next round will probably fail the same way
+                    logger.exception("network path sampling failed")
                 failing = True
             await trio.sleep(self._settings.interval)
 
     async def sample(self) -> None:
-        """One round."""
+        """Run one sampling round over the peers' paths."""
         now = trio.current_time()
         streams = self._streams()
         bursts = BURSTS_A_ROUND
@@ -182,7 +178,7 @@ class PathSampler:
         )
 
     def _streams(self) -> dict[str, list[Counters]]:
-        """By peer, as far as one round goes."""
+        """Return the counters of data connections by peer, within one round's budget."""
         links = list(self._links())
         found: dict[str, list[Counters]] = {}
         budget = STREAMS_A_ROUND
@@ -241,6 +237,6 @@ def _counters(
 
 def _of_streams(link_id: bytes, streams: Iterable[StreamStatistics]) -> Iterator[Counters]:
     for each in streams:
-        # RDMA and TLS in Python have no such figures.
+        # RDMA and Python TLS streams have no TCP statistics.
         if each.mover == "tcp" and each.rtt_us:
             yield _counters((link_id, each.id), each, each.base_rtt_us)

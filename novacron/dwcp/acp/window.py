@@ -1,9 +1,8 @@
-"""Round trip, jitter, loss and rate of a path, from its recent samples. Pure: callers pass the time.
+"""RTT, jitter, loss and rate of a path, from its recent samples. Pure: callers pass the time.
 
-The kernel measures the round trip with every acknowledgement, and no event loop of either node is in
-what it measures. But it smooths, with gain 1/8. While data moves that is settled within milliseconds;
-on a session that sends a ping now and then it would be minutes behind a way that changed. So what the
-kernel said is read with each ping, and the single sample between two readings computed back.
+The kernel's RTT excludes event loop delays, but is smoothed with gain 1/8. Under load it converges
+in milliseconds; on a session with only occasional pings it would lag a route change by minutes. So
+it is read with each ping, and the raw sample is recovered from two consecutive readings.
 """
 
 from __future__ import annotations
@@ -17,65 +16,63 @@ from novacron.environment.path import PathMeasure
 from novacron.record import Record
 
 GAIN: Final = 0.25
-"""Gain of the smoothed round trip. RFC 6298 has 1/8 for a sample each round trip; with ten samples in all
-that would still show the first."""
+"""Gain of the smoothed RTT. With only ten samples, RFC 6298's 1/8 would still show the first."""
 BUSY_SEGMENTS: Final = 10
-"""Acknowledged segments in a round from which on the kernel's round trip, smoothed with gain 1/8,
-says how the path is now and not how it was."""
+"""Acknowledged segments per round from which the kernel's smoothed RTT is current."""
 COUNT_SECONDS: Final = 60.0
-"""How far loss and marks are looked back on: long enough for the 100,000 segments that show a loss of
-0.001 %, at 20 Mbit/s and more; short enough for a repaired path to be called so."""
+"""The window for loss and ECN marks: long enough for the 100,000 segments that show 0.001 % loss at
+20 Mbit/s, short enough to notice a repaired path."""
 RATE_SECONDS: Final = 60.0
 KERNEL_GAIN: Final = 1 / 8
 """alpha of RFC 6298, as in tcp_rtt_estimator() of Linux."""
 TELLABLE: Final = 8
-"""Segments between two readings up to which a sample is computed back. With more the older ones weigh
-next to nothing, but so many are no ping and answer any more: something else was sent meanwhile."""
+"""Segments between two readings up to which the raw sample is recovered. More than this means that
+other traffic was sent besides the ping."""
 PLAUSIBLE: Final = 4
-"""Mean deviations above the smoothed round trip that one may be, by RFC 6298's reckoning of when to
-send again. Bounds a ping whose sample cannot be told."""
+"""Mean deviations above the smoothed RTT (as in RFC 6298's RTO) that cap a ping whose raw sample
+cannot be recovered."""
 FILLED_SECONDS: Final = 30.0
-"""How long a queue of this node's own may stand without the way being called longer. BBR empties it
-every ten seconds, but streams of one path do that together only after a few times."""
+"""How long a self-inflicted queue may last before it counts as a longer path. BBR drains it every
+ten seconds, but the streams of a path need a few cycles to synchronise."""
 JITTER_SECONDS: Final = 30.0
-"""How long what the kernel says of the variation counts after the last segment."""
+"""How long the kernel's RTT variation stays valid after the last segment."""
 MOST_ROUNDS: Final = 128
-"""Entries of counts and of rates, whatever the interval."""
+"""Cap on the count and rate history, regardless of the interval."""
 MOST_CONNECTIONS: Final = 1024
-"""Connections of a path whose last counters are remembered; four times what a link may have at once, so that
-one that was replaced, or was not looked at for a while, is not counted from its beginning again."""
+"""Connections per path whose last counters are retained. Four times a link's maximum, so that a
+replaced or rarely sampled connection is not counted from zero again."""
 
 
 class Counters(Record):
-    """What one connection counted in its life, and measured last. Zero where it is not known."""
+    """A connection's lifetime counters and latest measurements; zero where unknown."""
 
     key: Hashable
-    """Tells it from every other connection of the path."""
+    """Identifies the connection within its path."""
     rtt_us: int
     rttvar_us: int
     min_rtt_us: int
     base_rtt_us: int
-    """What BBR saw of the path with the queue it makes drained; 0 where nobody looks."""
+    """BBR's minimum RTT estimate, with its own queue drained; 0 if unavailable."""
     segments: int
-    """Sent, repeated ones included."""
+    """Segments sent, including retransmissions."""
     lost: int
-    """Repeated because they were lost, and not only late."""
+    """Retransmissions, excluding spurious ones."""
     delivered: int
     delivered_ce: int
     ecn: bool
     rate_bps: int
-    """Bytes a second."""
+    """Bytes per second."""
     limited: bool
-    """:attr:`rate_bps` says how much there was to send, not what the path carries."""
+    """:attr:`rate_bps` is application-limited and does not show the path's capacity."""
 
 
 class Trip(Record):
-    """A ping that was answered."""
+    """The RTT measurements from one ping."""
 
     ping_us: float
-    """As the event loops saw it."""
+    """The RTT including both event loops."""
     kernel: Counters | None
-    """Its connection, just afterwards."""
+    """The connection's counters just after the response."""
 
 
 class _Count(Record):
@@ -87,10 +84,10 @@ class _Count(Record):
 
 
 class PathWindow:
-    """The bounded past of one path.
+    """A sliding window of measurements of one path.
 
     Args:
-      samples: Round trips that are looked back on.
+      samples: The number of RTT samples to retain.
     """
 
     def __init__(self, samples: int) -> None:
@@ -105,7 +102,7 @@ class PathWindow:
         self._ecn = False
         self._at = 0.0
         self.busy = False
-        """Data moved in the last round, enough of it to measure by."""
+        """The last round carried enough data to measure the RTT from it."""
 
     def note(
         self,
@@ -115,7 +112,7 @@ class PathWindow:
         session: Counters | None,
         streams: Sequence[Counters],
     ) -> bool:
-        """One round of sampling; whether it brought a round trip.
+        """Record one sampling round; return whether it yielded an RTT sample.
 
         Args:
           trips: The pings answered since the last round, in order.
@@ -147,10 +144,10 @@ class PathWindow:
         return bool(found)
 
     def measure(self, peer: str, *, same_host: bool, rdma: bool) -> PathMeasure:
-        """What the window says, as of its last sample."""
+        """Summarise the window as of its last sample."""
         segments = sum(each.segments for each in self._counts)
         delivered = sum(each.delivered for each in self._counts)
-        # What was taken for lost in one round may turn out in the next to have been late.
+        # A retransmission counted in one round may prove spurious in the next.
         lost = max(sum(each.lost for each in self._counts), 0)
         marked = sum(each.marked for each in self._counts)
         rates = [rate for _, rate in self._rates]
@@ -174,13 +171,16 @@ class PathWindow:
 
     @property
     def newest_us(self) -> float:
-        """The last round trip; 0 before there is one."""
+        """The latest RTT; 0 before the first sample."""
         return self._trips[-1] if self._trips else 0.0
 
     def _see_low(self, now: float, filling: Sequence[Counters]) -> None:
-        """While this node fills the path, every round trip has its own queue in it, and a way that
-        got longer looks the same for a while: then the smallest within :data:`FILLED_SECONDS` counts,
-        and of BBR what it sees when it looks behind the queue. Else the window is the truth."""
+        """Update the minimum RTT, discounting this node's own queue.
+
+        While this node saturates the path, its queue looks like a longer route, so use the lowest
+        RTT (BBR's estimate, if any) within :data:`OWN_QUEUE_SECONDS`. Otherwise use the window's
+        minimum.
+        """
         lows = self._lows
         if not filling:
             lows.clear()
@@ -191,9 +191,11 @@ class PathWindow:
             lows.popleft()
 
     def _jitter(self) -> float:
-        """The kernel's own mean deviation lags behind as its round trip does; that of the window is
-        large while the way changes. Both are too large then, and the smaller one is nearer the
-        truth. Of streams the window has smoothed values, whose deviation says nothing."""
+        """Return the jitter: the smaller of the kernel's and the window's mean RTT deviation.
+
+        Both overestimate during a route change. Stream samples are already smoothed, so for them
+        only the kernel's value is used.
+        """
         kernel = self._variation[1] if self._variation is not None else None
         if kernel is not None and self._of_streams:
             return kernel
@@ -204,7 +206,7 @@ class PathWindow:
         return own if kernel is None else min(own, kernel)
 
     def _single(self, trip: Trip) -> float:
-        """The round trip of one ping, without what the two event loops took for it."""
+        """Return the RTT of one ping, excluding event loop delays."""
         after = trip.kernel
         if after is None or not after.rtt_us:
             return trip.ping_us
@@ -217,19 +219,19 @@ class PathWindow:
         return min(trip.ping_us, max(_sample(before.rtt_us, after.rtt_us, count), after.min_rtt_us))
 
     def _count(self, now: float, connections: Sequence[Counters]) -> dict[Hashable, int]:
-        """Add what was counted since the last round; segments delivered meanwhile, by connection."""
+        """Accumulate counter deltas; return the newly delivered segments by connection."""
         moved: dict[Hashable, int] = {}
         segments = lost = marked = 0
         for each in connections:
             before = self._last.pop(each.key, None)
-            self._last[each.key] = each  # at the end: the first is the one longest unseen
+            self._last[each.key] = each  # reinsert to keep LRU order
             if before is None:
                 before = each._replace(segments=0, lost=0, delivered=0, delivered_ce=0)
             elif any(
                 getattr(before, name) > getattr(each, name)
                 for name in ("segments", "delivered", "delivered_ce")
             ):
-                continue  # 32 bits that wrapped; the next round counts on
+                continue  # a 32-bit counter wrapped; resume next round
             moved[each.key] = each.delivered - before.delivered
             segments += each.segments - before.segments
             lost += each.lost - before.lost
@@ -253,7 +255,7 @@ class PathWindow:
 
 
 def _sample(before_us: float, after_us: float, count: int) -> float:
-    """What *count* samples, all the same, took the smoothed round trip from *before_us* to *after_us*."""
+    """Return the RTT that, sampled *count* times, moves SRTT from *before_us* to *after_us*."""
     rest = (1 - KERNEL_GAIN) ** count
     return (after_us - before_us * rest) / (1 - rest)
 
@@ -263,7 +265,7 @@ def _plausible(kernel: Counters) -> float:
 
 
 def smoothed(trips: Sequence[float]) -> float:
-    """Exponentially, with :data:`GAIN`, from the oldest on; 0 of nothing."""
+    """Return the exponentially weighted moving average of RTTs, or 0 if there are none."""
     found = 0.0
     for index, each in enumerate(trips):
         found = each if index == 0 else found + GAIN * (each - found)

@@ -1,4 +1,4 @@
-"""The last address of each node that this node had a link with, kept on disk.
+"""The last known address of each peer, stored on disk.
 
 After a restart a node knows only its seeds, while an interrupted transfer may be with any node.
 """
@@ -18,7 +18,7 @@ from novacron.protocol.states import Role
 logger = logging.getLogger("novacron.dwcp")
 
 MAX_NODES: Final = 1024
-"""The ones used longest ago are forgotten first."""
+"""The least recently used entries are evicted first."""
 
 
 class AddressBook:
@@ -29,15 +29,13 @@ class AddressBook:
         self._addresses: dict[str, str] = {}
 
     def load(self) -> None:
-        """A book that cannot be read is an empty one: all it saves is a question to the operator."""
+        """Load peer addresses from disk; an unreadable file is logged and treated as empty."""
         try:
             found = json.loads(self._path.read_bytes())
         except FileNotFoundError:
             return
         except (OSError, ValueError) as exc:
-            logger.warning(
-                "the addresses of other nodes cannot be read from %s: %s", self._path, exc
-            )
+            logger.warning("cannot read peer addresses from %s: %s", self._path, exc)
             return
         if isinstance(found, dict):
             self._addresses = {
@@ -50,7 +48,7 @@ class AddressBook:
         return self._addresses.get(node_id)
 
     def note(self, node_id: str, address: str) -> bool:
-        """Remember *address*; returns whether the book changed and should be saved."""
+        """Record a peer's address; return whether the book changed and should be saved."""
         if self._addresses.pop(node_id, None) == address:
             self._addresses[node_id] = address
             return False
@@ -60,20 +58,22 @@ class AddressBook:
         return True
 
     def save(self) -> None:
-        """Raises OSError."""
+        """Write the peer addresses to disk durably; raises OSError on failure."""
         make_directory(self._path.parent)
         write_durably(self._path, json.dumps(self._addresses, indent=1).encode())
 
 
 def dialled_at(session: PeerSession) -> str | None:
-    """Where this node reaches the other one: how it dialled it, or what the other says of itself. None
-    where the other node dialled and says nothing: the port it did that from is not one to dial."""
+    """Return the address at which the peer can be dialled: the one used, or the advertised one.
+
+    Returns None for an inbound session without an advertised address: its source port is ephemeral.
+    """
     if session.role is Role.INITIATOR:
         return session.stream.peer_address
     return session.peer.address or None if session.peer is not None else None
 
 
 def data_host(session: PeerSession) -> str:
-    """The host to dial for data: that of the same address, or where the session comes from."""
+    """Return the host to dial for data connections, falling back to the session's remote host."""
     address = dialled_at(session) or session.stream.peer_address
     return host_of(address if is_address(address) else session.stream.peer_address)

@@ -19,21 +19,22 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.dwcp")
 
 PERMITTED_FOR: Final = 60.0
-"""Seconds for which the permitted algorithms are cached: a module may be loaded, a list changed."""
+"""How long the permitted algorithms are cached; modules and sysctls can change."""
 
 
 class Choice(Record):
     wanted: str
     got: str
     why: str
-    """Why it is not what was wanted; empty where it is."""
+    """Why *got* differs from *wanted*; empty if they match."""
     path: str = ""
     """The class of its path."""
 
 
 class Congestion:
-    """Sets and remembers, for ``status``, the last choice made. Needs the C extension; without it
-    connections keep the kernel's default.
+    """Sets congestion control on data sockets and records the last choice for ``status``.
+
+    Without the C extension, connections keep the kernel default.
 
     Args:
       setting: ``dwcp.amst.congestion``.
@@ -60,21 +61,21 @@ class Congestion:
         self.last: Choice | None = None
 
     def rate(self, peer: str) -> int:
-        """Bytes a second that a connection to *peer* was seen to deliver lately; 0: not known."""
+        """Return the recent delivery rate to *peer* in bytes per second, or 0 if unknown."""
         found = self._path(peer)
         return found.rate_bps if found is not None else 0
 
     def classify(self, peer: str, host: str) -> PathClass:
-        """The path to *peer*, a node's id or nothing, at the address *host*."""
+        """Classify the path to *peer* (a node id, or empty) at address *host*."""
         return algorithms.choose(self._path(peer), is_loopback(host), self._policy(peer))
 
     def apply(self, fd: int, host: str, peer: str = "") -> Choice:
-        """Before ``connect``. Never fails: a connection with another algorithm is better than none."""
+        """Set a socket's congestion control before ``connect``; on failure, keep the default."""
         path = self.classify(peer, host)
         return self._note(self._set(fd, path.congestion, path))
 
     def confirm(self, fd: int, choice: Choice, peer: str) -> Choice:
-        """After ``connect``: leave DCTCP if the connection turns out unfit for it."""
+        """Switch a newly connected socket away from DCTCP if the connection is unfit for it."""
         if not choice.got.startswith(DCTCP):
             return choice
         wanted, why = self._confirmed(fd, peer)
@@ -84,11 +85,7 @@ class Congestion:
         return self._note(self._set(fd, wanted, path)._replace(wanted=choice.wanted, why=why))
 
     def accept(self, fd: int, host: str, peer: str, asked: str) -> Choice:
-        """On a connection that was just accepted.
-
-        Args:
-          asked: What its other end uses; empty where that is not known.
-        """
+        """Set an accepted socket's congestion control, given the peer's (empty if unknown)."""
         path = self.classify(peer, host)
         wanted, why = self.answer(asked, peer, host)
         got = wanted
@@ -101,13 +98,15 @@ class Congestion:
         )
 
     def answer(self, asked: str, peer: str, host: str) -> tuple[str, str]:
-        """What connections that are accepted are to use, and why it is not what was asked for."""
+        """Return the algorithm for accepted connections, and why it is not the requested one."""
         short = algorithms.short_and_clean(self._path(peer))
         return algorithms.accept(asked, self.classify(peer, host), short, self._policy(peer))
 
     def listen(self, fd: int) -> str:
-        """Let a listening socket agree on ECN with those who use DCTCP, which the kernel does only
-        where the listener uses it as well; why it does not."""
+        """Enable DCTCP on a listening socket; return the reason if that is not possible.
+
+        The kernel negotiates ECN with DCTCP clients only if the listener uses DCTCP too.
+        """
         policy = self._policy("")
         if policy.setting != "auto" or not policy.dctcp:
             return "dwcp.acp.dctcp is off" if policy.setting == "auto" else ""
@@ -149,7 +148,7 @@ class Congestion:
         if choice.why and self._setting != "auto" and choice.wanted != self._warned:
             self._warned = choice.wanted
             logger.warning(
-                "congestion control %s cannot be used: %s",
+                "cannot use congestion control %s: %s",
                 choice.wanted,
                 choice.why,
                 extra={"got": choice.got},

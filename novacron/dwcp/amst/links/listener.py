@@ -1,8 +1,8 @@
 """The data port: accepts connections of other nodes and hands them to their links.
 
-A connection says in its first bytes what it is: a TLS ClientHello means protocol version 1, anything
-else has to be the greeting of a link that was agreed on before. A connection that sends neither in
-time is closed, and the number of connections that have not greeted yet is bounded.
+The first bytes select the protocol: a TLS ClientHello means version 1; anything else must be the
+hello of a negotiated link. Connections that send neither in time are closed, and the number of
+pending handshakes is bounded.
 """
 
 from __future__ import annotations
@@ -22,10 +22,8 @@ from novacron.environment.ports import Listener, Listening, open_listening
 logger = logging.getLogger("novacron.dwcp")
 
 MAX_GREETINGS: Final = 512
-"""Connections that have not said yet what they are."""
 MAX_GREETINGS_OF_HOST: Final = 256
-"""From one address: as many as a link may have connections, and half of all, so that nobody alone keeps
-the others out."""
+"""A link's maximum number of connections, and half the total, so one host cannot starve others."""
 GREETING_TIMEOUT: Final = 5.0
 TLS_HANDSHAKE: Final = 0x16
 """First byte of a TLS record that holds a ClientHello (RFC 8446, 5.1)."""
@@ -38,15 +36,15 @@ class GreetedLink(Protocol):
 
 FindLink = Callable[[bytes], GreetedLink | None]
 ServeTls = Callable[[trio.socket.SocketType, Any], Awaitable[None]]
-"""Takes over a connection whose first byte is a TLS handshake's, and its peer's address."""
+"""Takes over a connection that starts with a TLS handshake, given the remote address."""
 Prepare = Callable[[int, str], object]
-"""Sets what a data connection from that host needs, by descriptor."""
+"""Sets the socket options of a data connection, given its descriptor and remote host."""
 PrepareStream = Callable[[int, str, bytes, int], object]
-"""The same for a stream of a link, by its ids."""
+"""Like :data:`Prepare`, also given the link and stream ids."""
 
 
 class _PendingGreetings:
-    """Counts the greetings that are awaited."""
+    """Counts and limits the connections that have not sent their hello yet."""
 
     def __init__(self) -> None:
         self._hosts: dict[str, int] = {}
@@ -54,7 +52,7 @@ class _PendingGreetings:
         self._left = trio.lowlevel.ParkingLot()
 
     async def wait(self) -> None:
-        """Until there is a place; meanwhile connections wait in the kernel."""
+        """Wait for a free handshake slot; new connections stay in the listen backlog."""
         while self._total >= MAX_GREETINGS:
             await self._left.park()
 
@@ -75,7 +73,7 @@ class _PendingGreetings:
 
 
 class DataListener:
-    """Made by :func:`open_data_listener`; :meth:`run` serves until :meth:`close`."""
+    """The listener on the data port; create it with :func:`open_data_listener`."""
 
     def __init__(self, listening: Listening) -> None:
         self._listening = listening
@@ -91,7 +89,10 @@ class DataListener:
         prepare_stream: PrepareStream | None = None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """*prepare_stream*, if given, is called instead of *prepare* for the streams of a link."""
+        """Accept data connections until closed.
+
+        *prepare_stream*, if given, replaces *prepare* for the streams of a link.
+        """
         prepare_stream = prepare_stream or (lambda fd, host, link_id, stream: prepare(fd, host))
         callbacks = find_link, serve_tls, prepare, prepare_stream
         pending = _PendingGreetings()
@@ -155,7 +156,7 @@ async def _greet(
 async def _join_link(
     connection: trio.socket.SocketType, address: Any, find_link: FindLink, prepare: PrepareStream
 ) -> str:
-    """Why the connection is refused; empty when a link has it."""
+    """Read a connection's hello and attach it to its link; return the refusal reason or ""."""
     hello = b""
     while len(hello) < HELLO_BYTES:
         data = await connection.recv(HELLO_BYTES - len(hello))
@@ -180,7 +181,7 @@ async def _join_link(
 
 
 async def open_data_listener(host: str, port: int, *, again: int = 0) -> DataListener:
-    """Bind and listen; the caller closes what it gets.
+    """Open the listener on the data port; the caller must close it.
 
     Args:
       again: The port to prefer where *port* is 0.

@@ -4,31 +4,31 @@ from __future__ import annotations
 
 from novacron.observe import Counter, Gauge
 
-LINKS = Gauge("novacron_dwcp_links", "Links to other nodes that are open.", ("protocol",))
-STREAMS = Gauge("novacron_dwcp_streams", "Data connections that are open.", ("mover",))
+LINKS = Gauge("novacron_dwcp_links", "Open links to peers.", ("protocol",))
+STREAMS = Gauge("novacron_dwcp_streams", "Open data connections.", ("mover",))
 LINKS_OPENED = Counter(
-    "novacron_dwcp_links_opened_total", "Links that were agreed on.", ("protocol", "role")
+    "novacron_dwcp_links_opened_total", "Links negotiated.", ("protocol", "role")
 )
 LINKS_ENDED = Counter("novacron_dwcp_links_ended_total", "Links that ended, by cause.", ("cause",))
-STREAMS_LOST = Counter("novacron_dwcp_streams_lost_total", "Data connections that died.")
+STREAMS_LOST = Counter("novacron_dwcp_streams_lost_total", "Data connections lost.")
 CONNECTIONS_REFUSED = Counter(
     "novacron_dwcp_connections_refused_total",
-    "Connections to the data port that were closed at once, by reason.",
+    "Connections refused on the data port, by reason.",
     ("reason",),
 )
 BYTES = Counter(
     "novacron_dwcp_bytes_total",
-    "Content moved: acknowledged by the other node, or written here.",
+    "Payload bytes acknowledged by the peer or written locally.",
     ("direction",),
 )
 WIRE_BYTES = Counter(
     "novacron_dwcp_wire_bytes_total",
-    "Bytes on data connections, with headers, tags and what was sent again.",
+    "Bytes on data connections, including headers, tags and retransmissions.",
     ("direction",),
 )
-RESENT_BYTES = Counter("novacron_dwcp_resent_bytes_total", "Content that was sent more than once.")
+RESENT_BYTES = Counter("novacron_dwcp_resent_bytes_total", "Payload bytes retransmitted.")
 BAD_FRAMES = Counter(
     "novacron_dwcp_bad_frames_total",
-    "Frames refused by tag, checksum or rule; each ended its connection.",
+    "Frames rejected for a bad tag, checksum or protocol violation; each closes its connection.",
 )
-REKEYS = Counter("novacron_dwcp_rekeys_total", "Keys of data connections that were replaced.")
+REKEYS = Counter("novacron_dwcp_rekeys_total", "Key updates on data connections.")
