@@ -1,5 +1,7 @@
-"""Starts virtual machines (:meth:`Hypervisor.start` launches QEMU), and finds those that run.
-Its caller, ``Power`` in :mod:`novacron.orchestration.vms.power`, checks capacity and supervises."""
+"""Starts VMs (:meth:`Hypervisor.start` launches QEMU) and finds running ones.
+
+Its caller, ``Power`` in :mod:`novacron.orchestration.vms.power`, checks capacity and supervises.
+"""
 
 from __future__ import annotations
 
@@ -41,12 +43,12 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 START_DEADLINE = 30.0
-"""Seconds that a started QEMU may do nothing before it answers."""
+"""How long a new QEMU may make no progress before it responds."""
 
 
 HARDWARE = "hardware.json"
 CARRIED = "carried.json"
-"""The history that a migration has brought, until the VM's next QEMU starts."""
+"""The history received with a migration; removed when the VM's next QEMU starts."""
 
 
 class Facts(Record):
@@ -57,7 +59,7 @@ class Facts(Record):
 
 
 class Hypervisor:
-    """QEMU on this host. Knows nothing of what operators want."""
+    """Launches and finds the QEMU processes of this host. Holds no policy."""
 
     def __init__(
         self,
@@ -74,16 +76,16 @@ class Hypervisor:
         self._launcher = Launcher(settings, data)
         self._bridges = Bridges(settings)
         self.accelerator: Accelerator | None = None
-        """Known once :meth:`facts` was asked."""
+        """None until :meth:`capabilities` was called."""
         self._probing = trio.Lock()
         self.last_qemu: Qemu | None = None
-        """As :meth:`facts` last found it."""
+        """The latest result of :meth:`capabilities`."""
         self.qemu_missing = False
-        """Whether :meth:`facts` last found none that can be used."""
+        """Whether the latest :meth:`capabilities` call found no usable QEMU."""
         self.cpu = CpuProbe(self._launcher)
 
     async def facts(self) -> Facts:
-        """Raises VmUnavailableError: there is no QEMU that can be used."""
+        """Return this host's QEMU and accelerator. Raises VmUnavailableError without a usable QEMU."""
         try:
             qemu = await self._installed.get()
         except VmUnavailableError:
@@ -96,26 +98,26 @@ class Hypervisor:
         return Facts(qemu, self.accelerator)
 
     async def qemu(self) -> Qemu:
-        """The installed QEMU, without asking the launcher. Raises as :meth:`facts`."""
+        """Return the installed QEMU without contacting the launcher. Raises VmUnavailableError."""
         return await self._installed.get()
 
     async def probe_host(self) -> Facts:
-        """:meth:`facts`, once :attr:`cpu` knows what KVM offers. No start of a VM waits for that."""
+        """Return :meth:`capabilities` after probing KVM's CPU features. VM starts skip this."""
         facts = await self.facts()
         await self.cpu.probe_host(facts.qemu, facts.accelerator.name)
         return facts
 
     async def cpu_models(self) -> Sequence[str]:
-        """The names of QEMU's CPU models. Raises as :meth:`facts`."""
+        """Return the names of QEMU's CPU models. Raises VmUnavailableError."""
         return await self._installed.cpu_models()
 
     @property
     def accelerator_name(self) -> str:
-        """kvm or tcg; empty until it is known."""
+        """The accelerator in use, kvm or tcg; empty until probed."""
         return self.accelerator.name if self.accelerator else ""
 
     def directory(self, id: str) -> Path:
-        """Where the sockets of a running machine are, and what its console showed."""
+        """Return the VM's run directory, which holds its sockets and console log."""
         return self._runs / id
 
     async def start(
@@ -127,17 +129,16 @@ class Hypervisor:
         paused: bool = False,
         deadline: float | None = None,
     ) -> Guest:
-        """Start the QEMU of *machine*. Its guest runs when this returns, or with *incoming* waits for
-        its state, or is *paused*.
+        """Launch QEMU for a VM: running, *paused*, or waiting for an *incoming* migration.
 
         Args:
-          images: by id, those that the description names.
-          deadline: See :meth:`watch`.
+          images: By id; those that the spec refers to.
+          deadline: See :meth:`set_watchdog`.
 
         Raises:
-          VmConflictError: its QEMU is running; nothing was touched.
-          VmUnavailableError: no QEMU, or it refused to start; says why.
-          VmUnresponsiveError: it does not answer.
+          VmConflictError: the VM is already running; nothing was changed.
+          VmUnavailableError: QEMU is missing or failed to start.
+          VmUnresponsiveError: the launch timed out.
         """
         facts = await self.facts()
         version, accelerator = facts.qemu.version, facts.accelerator.name
@@ -154,7 +155,7 @@ class Hypervisor:
             raise VmConflictError(
                 f"{machine.name} is already running",
                 why=f"its QEMU is process {running.pid}",
-                remedy=f"to start it anew, stop it first: novacron vm stop {machine.name}",
+                remedy=f"stop it first: novacron vm stop {machine.name}",
             )
         for disk in registry.writable_disks(machine):
             await driver_for(self._pools, disk.pool).prepare(disk.file)
@@ -163,7 +164,7 @@ class Hypervisor:
         size = command_line.memory_bytes(machine, accelerator, version)
         bound = machine.on_node_loss == "restart"
         if bound:
-            # One of an earlier release stops nothing.
+            # A launcher from an earlier release has no watchdog.
             await self._launcher.ensure()
         descriptors: list[int] = []
         try:
@@ -207,9 +208,10 @@ class Hypervisor:
         return await self._launcher.start(launch)
 
     async def _kill_stuck_launch(self, id: str) -> bool:
-        """Kill the process of VM *id* if it has not become QEMU yet; whether there was one.
+        """Kill the VM's process if it has not yet executed QEMU; return whether there was one.
 
-        The watchdog freezes it there when the lease ends during a start. Nothing renews the lease of a VM that
+        The watchdog freezes it there when the lease ends during a start. Nothing renews the lease
+        of a VM that
         is not running, so the process would block every later start.
         """
         for child in await self._launcher.children():
@@ -217,19 +219,19 @@ class Hypervisor:
                 with contextlib.suppress(VmNotFoundError):
                     await self._launcher.kill(id, signal.SIGKILL)
                 with trio.move_on_after(START_DEADLINE):
-                    # The launcher refuses the id until it has collected the process.
+                    # The launcher rejects the id until it has reaped the process.
                     while child in await self._launcher.children():  # noqa: ASYNC110
                         await trio.sleep(0.01)
                 return True
         return False
 
     async def _save_hardware(self, id: str, hardware: Hardware) -> None:
-        """Store what QEMU has beside its sockets: the spec may be edited while it runs."""
+        """Record the hardware of the running QEMU; the spec may be edited while it runs."""
         content = hardware.model_dump_json().encode()
         await trio.to_thread.run_sync(write_atomically, self.directory(id) / HARDWARE, content)
 
     async def record_drive(self, vm: Vm, id: str, disk: Disk | None) -> None:
-        """Store that the running QEMU has *disk* as its drive with this *id*; None: it has it no more."""
+        """Record *disk* as drive *id* of the running VM, or the drive's removal if None."""
         hardware = await self.hardware(vm)
         disks = {one.id: one for one in hardware.disks}
         if disk is None:
@@ -240,11 +242,11 @@ class Hypervisor:
         await self._save_hardware(vm.id, changed)
 
     def blockdev(self, vm: Vm, disk: Disk) -> dict[str, Any] | None:
-        """The arguments of ``blockdev-add`` for a *disk* of *vm*."""
+        """Return the ``blockdev-add`` arguments for a *disk* of *vm*."""
         return registry.drive_of(disk).blockdev(vm, self._pools)
 
     async def hardware(self, machine: Vm) -> Hardware:
-        """The hardware of the running *machine*, with its current disks."""
+        """Return the hardware that the VM is running with, including its current disks."""
         path = self.directory(machine.id) / HARDWARE
         try:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
@@ -257,25 +259,30 @@ class Hypervisor:
         )
 
     async def watch(self, ids: Sequence[str], deadline: float | None) -> set[str]:
-        """Have those machines stopped at *deadline*, in seconds of CLOCK_BOOTTIME, unless it is set anew by
-        then, whatever becomes of this node. None: at no time. Returns those that it holds for."""
+        """Arm the watchdog to stop the VMs at *deadline* unless renewed; None disarms it.
+
+        *deadline* is in CLOCK_BOOTTIME seconds and holds even if this node dies. Returns the ids
+        that it applies to.
+        """
         return await self._launcher.watch(ids, deadline)
 
     async def memory(self, id: str) -> int:
-        """A descriptor of the memory of machine *id*, which the caller closes. Raises VmError."""
+        """Return a file descriptor for the VM's RAM, which the caller closes. Raises VmError."""
         return await self._launcher.memory(id)
 
     async def admit(self, *paths: str) -> None:
-        """Let QEMU, which may run as another user, write to files that were made since it started."""
+        """Let QEMU, which may run as another user, write to files created since it started."""
         await self._launcher.admit(*paths)
 
     async def admit_volume(self, pool: str, name: str) -> None:
-        """:meth:`admit` the files of a new volume."""
+        """Let QEMU write to the files of a new volume."""
         await self.admit(*driver_for(self._pools, pool).host_files(name))
 
     async def find(self) -> dict[str, Process]:
-        """Every QEMU of this host that runs, by the id of its VM, whoever started it. Where a VM migrates
-        between two nodes of one host, each has its own, and this node's is the one returned."""
+        """Return every running QEMU on this host by VM id, whoever started it.
+
+        If a VM is migrating between two nodes on one host, this node's process is returned.
+        """
         found: dict[str, Process] = {}
         for process in await processes.running():
             if process.machine not in found or await self.is_ours(process):
@@ -283,7 +290,7 @@ class Hypervisor:
         return found
 
     async def find_own(self, id: str) -> Process | None:
-        """The running QEMU that this node started for VM *id*, if there is one."""
+        """Return the running QEMU that this node started for VM *id*, if any."""
         if not await trio.Path(self.directory(id)).is_dir():
             return None
         for process in await processes.running():
@@ -292,11 +299,11 @@ class Hypervisor:
         return None
 
     async def is_ours(self, process: Process) -> bool:
-        """Whether this node started it, as opposed to another program of this host."""
+        """Return whether this node, and not another program on the host, started *process*."""
         with contextlib.suppress(OSError):
             return os.readlink(f"/proc/{process.pid}/cwd").startswith(f"{self._runs}/")
-        # /proc hides the working directory of another user's process. Each of the two other witnesses can
-        # be missing: a frozen QEMU accepts no connection, and a new launcher knows no earlier process.
+        # /proc hides the working directory of another user's process. Either fallback can fail: a
+        # frozen QEMU accepts no connection, and a new launcher knows no earlier process.
         directory = self.directory(process.machine)
         if not await trio.Path(directory).is_dir():
             return False
@@ -311,12 +318,11 @@ class Hypervisor:
         )
 
     def adopt(self, machine: Vm, process: Process) -> Guest:
-        """A machine that an earlier run of the node has started."""
+        """Return a handle for a running VM that was started before the node restarted."""
         return self._guest(machine, process)
 
     async def how_it_ended(self, id: str) -> str:
-        """How the last QEMU of machine *id* ended: ``exit 0``, ``signal 9``; empty where
-        nobody knows, as after a loss of the launcher."""
+        """Return how the VM's last QEMU exited (``exit 0``, ``signal 9``); empty if unknown."""
         with contextlib.suppress(VmUnavailableError):
             for child in await self._launcher.children():
                 if child.id == id and child.ended:
@@ -325,7 +331,7 @@ class Hypervisor:
         return ""
 
     def failure(self, id: str) -> str:
-        """Why the QEMU of VM *id* ended, in its own words. Blocks on a small file."""
+        """Return the last error that the VM's QEMU logged. Blocks on a small file."""
         return error_log.last_error(self.directory(id))
 
     def _guest(self, machine: Vm, process: Process) -> Guest:
@@ -342,8 +348,7 @@ class Hypervisor:
 
 
 def _prepare(directory: Path) -> None:
-    """An empty place for the sockets of a QEMU that is about to start. What its console and QEMU said
-    before stays."""
+    """Create a VM's run directory and clear stale sockets. Console and QEMU logs are retained."""
     make_directory(directory, 0o770)
     for name in (freeze.MARKER, CARRIED):
         (directory / name).unlink(missing_ok=True)

@@ -1,1 +1,1 @@
-"""Work on a running guest: migrate or save its memory; mirror, layer and plug its disks."""
+"""Operations on a running VM: migration, saved memory, disk mirroring, overlays, hot-plug."""

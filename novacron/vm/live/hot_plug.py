@@ -17,11 +17,11 @@ from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import block_nodes
 
 RELEASE = 30.0
-"""Seconds that a guest has to let a disk go. Linux takes one, and a guest that starts cannot hear."""
+"""Linux releases a disk in about 1 s, but a booting guest misses the request."""
 
 
 async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
-    """Attach *disk* to the running *vm*. Harmless when it is attached.
+    """Attach *disk* to the running *vm*. Idempotent.
 
     Raises VmConflictError: QEMU still has another drive of that name.
     """
@@ -39,9 +39,9 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
 
 
 async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
-    """Detach *disk* from the running *vm*, or eject it if it is an ISO. Harmless when repeated.
+    """Detach *disk* from the running *vm*, or eject it if it is an ISO. Idempotent.
 
-    Raises VmConflictError: the guest does not release it.
+    Raises VmConflictError: the guest does not release the disk.
     """
     drives = cdroms(await hypervisor.hardware(vm))
     if any(one.name == disk.name for one in drives):
@@ -49,7 +49,7 @@ async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> No
         return
     with trio.move_on_after(RELEASE) as waiting:
         while await _has(guest, disk):
-            # Refused while it is under way, and told again since a guest that starts has not heard it.
+            # Repeated because a booting guest misses the request; fails while one is pending.
             with contextlib.suppress(QmpError):
                 await guest.execute("device_del", {"id": drive_of(disk).device_id})
             for _ in range(round(1 / LOOK)):
@@ -58,8 +58,8 @@ async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> No
                 await trio.sleep(LOOK)
     if waiting.cancelled_caught:
         raise VmConflictError(
-            f"{guest.name} does not let its disk {disk.name} go",
-            why=f"its guest was asked for {RELEASE:g} s: it is paused, still starts, or cannot do without",
+            f"{guest.name} did not release disk {disk.name}",
+            why=f"timed out after {RELEASE:g} s: the guest is paused, still booting, or needs the disk",
             remedy=f"unmount the disk in the guest and try again, or stop {guest.name} first",
         )
     await _forget(guest, disk)
@@ -86,7 +86,7 @@ async def _has(guest: Guest, disk: Disk) -> bool:
 
 
 async def _forget(guest: Guest, disk: Disk) -> None:
-    """Have QEMU close the disk's file, which it was told to open."""
+    """Delete the disk's block node, so that QEMU closes its file."""
     node = drive_of(disk).node_name
     give_up = trio.current_time() + RELEASE
     while True:
@@ -96,7 +96,7 @@ async def _forget(guest: Guest, disk: Disk) -> None:
         try:
             await guest.execute("blockdev-del", {"node-name": node}, within=SLOW)
         except QmpError:
-            # A device that is gone from its list may still hold it for a moment.
+            # An unplugged device may still hold the node briefly.
             if trio.current_time() > give_up:
                 raise
             await trio.sleep(LOOK)

@@ -1,6 +1,6 @@
-"""Switches a running guest's disks to new overlays, and pauses it for a moment.
+"""Switches a running VM's disks to new overlays, and handles brief pauses.
 
-A guest that the node has paused is marked in its directory, so that a node that died meanwhile resumes it.
+A pause by the node is marked in the VM's run directory, so that the VM is resumed after a crash.
 """
 
 from __future__ import annotations
@@ -15,9 +15,8 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.driver import OverlaySwitch
 
 LOOK = 0.05
-"""Seconds between two looks at what QEMU is doing."""
 SLOW = 60.0
-"""Seconds that QEMU may do nothing during a command that waits for a disk."""
+"""How long QEMU may make no progress during a command that waits for a disk."""
 MARK = "held"
 
 
@@ -25,8 +24,7 @@ MARK = "held"
 
 
 async def hold(guest: Guest) -> bool:
-    """Mark a guest that is about to stand still by the node's will. False: it stands still already, by
-    its operator's."""
+    """Record that the node is about to pause the VM; return False if it is already paused."""
     if not (await guest.execute("query-status"))["running"]:
         return False
     await trio.to_thread.run_sync((guest.directory / MARK).touch)
@@ -34,8 +32,7 @@ async def hold(guest: Guest) -> bool:
 
 
 async def let_go(guest: Guest) -> None:
-    """End what a node that died, or failed, left under way; a guest that it held goes on. Its disks can
-    be worked on then."""
+    """Cancel any leftover migration, resume the VM if the node paused it, and reactivate disks."""
     state = (await guest.execute("query-migrate")).get("status")
     if state in ("setup", "active", "device", "pre-switchover", "cancelling"):
         with contextlib.suppress(VmError):
@@ -58,7 +55,7 @@ async def let_go(guest: Guest) -> None:
 
 
 async def put_on(guest: Guest, switches: Sequence[OverlaySwitch]) -> None:
-    """Switch all disks of the guest to their new overlays in one moment."""
+    """Atomically switch the disks of a running VM to their new overlays."""
     if not switches:
         return
     actions = [

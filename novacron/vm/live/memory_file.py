@@ -23,7 +23,7 @@ Copier = Callable[[socket.socket, BinaryIO], None]
 
 
 class Copy:
-    """A copy in a worker thread."""
+    """The state of a stream copy that runs in a worker thread."""
 
     def __init__(self) -> None:
         self.done = trio.Event()
@@ -32,7 +32,7 @@ class Copy:
 
 
 def to_file(stream: socket.socket, file: BinaryIO) -> None:
-    """Until QEMU closes its end; then the file is durable."""
+    """Copy QEMU's migration stream to *file* until EOF, then fsync."""
     buffer = memoryview(bytearray(CHUNK_BYTES))
     while size := stream.recv_into(buffer, CHUNK_BYTES, socket.MSG_WAITALL):
         written = 0
@@ -42,7 +42,7 @@ def to_file(stream: socket.socket, file: BinaryIO) -> None:
 
 
 def from_file(stream: socket.socket, file: BinaryIO) -> None:
-    # QEMU closes its end once it has what it needs, or refuses the stream, and tells so itself.
+    # QEMU closes its end once it has read enough, or rejects the stream and reports that itself.
     with contextlib.suppress(ConnectionError):
         while data := file.read(CHUNK_BYTES):
             stream.sendall(data)
@@ -50,8 +50,10 @@ def from_file(stream: socket.socket, file: BinaryIO) -> None:
 
 @contextlib.asynccontextmanager
 async def copying(guest: Guest, name: str, copier: Copier, file: BinaryIO) -> AsyncIterator[Copy]:
-    """Give QEMU a socket as its descriptor *name*, and run *copier* at the other end. Leaving the context
-    ends an unfinished copy."""
+    """Pass QEMU a socket as descriptor *name* and run *copier* on the other end.
+
+    Leaving the context aborts an unfinished copy.
+    """
     copy = Copy()
     ours, qemus = socket.socketpair()
 

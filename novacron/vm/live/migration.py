@@ -1,7 +1,7 @@
-"""The memory of a running guest on its way to a QEMU that waits for it elsewhere.
+"""Live migration of a running VM's RAM to a destination QEMU.
 
-QEMU's own stream goes through a socket that carries both directions: the way back is what tells a
-source that its last bytes arrived. Without it a source reports success when they are in the socket.
+The stream uses a bidirectional socket: the return path tells the source that its last bytes
+arrived. Without it the source reports success as soon as they are in the socket buffer.
 """
 
 from __future__ import annotations
@@ -21,39 +21,37 @@ from novacron.vm.qemu.guest import Guest
 NAME = "moving"
 CAPABILITIES = ("return-path", "pause-before-switchover", "events", "auto-converge")
 UNLIMITED = 2**40
-"""QEMU's own default, 128 MiB/s, is meant for a network that others use. Its limit would count what is
-not sent, too."""
+"""QEMU's default, 128 MiB/s, assumes a shared network, and also counts pages that we skip."""
 FIRST_LOOK = 0.2
-"""Seconds between two looks in the first round, whose end QEMU announces."""
+"""For the first round, whose end QEMU signals with an event."""
 QUICK_LOOK = 0.005
-"""Seconds between two looks while the guest could already stand still."""
+"""For when the VM may already be paused."""
 FIRST_DOWNTIME = 0.25
-"""The share of the allowed downtime to start with: most guests need less than their operator allows."""
+"""Most guests need less downtime than the operator allows."""
 GROWTH = 1.5
 STALLED = 0.9
-"""A round that leaves more than this part of what the best one left has won nothing."""
+"""A round that leaves more than this fraction of the best round's remainder made no progress."""
 MOST_SLOWED = 99
-"""Percent of its time that a guest may lose so that its memory can be sent."""
 PATIENCE = 3
-"""Rounds without gain in which it loses all that, before it is left where it is."""
+"""Rounds without progress at maximum vCPU throttling before the migration is aborted."""
 LONGEST = 30
-"""The same where QEMU does not come to take that much."""
+"""Likewise, if QEMU never reaches maximum throttling."""
 STALL_SECONDS = 120.0
-"""How long a silent QEMU may do nothing. It holds up its monitor while it waits for room in its socket,
-which a slow link makes once for each few MiB."""
+"""How long QEMU may make no progress. Its monitor blocks while its socket is full, which on a slow
+link happens every few MiB."""
 
 
 class Terms(Record):
     """The limits of a live migration."""
 
     downtime: float
-    """Seconds it may stand still, as far as QEMU can tell."""
+    """Maximum downtime in seconds, as estimated by QEMU."""
     limit_bps: int
-    """Bytes a second; 0: no limit."""
+    """Bytes per second; 0 means unlimited."""
 
 
 class Rounds(Record):
-    """How far QEMU is with the memory."""
+    """The progress of a migration's RAM transfer."""
 
     number: int
     remaining_bytes: int
@@ -61,7 +59,7 @@ class Rounds(Record):
     sent_bytes: int
     bytes_per_second: float
     slowed_percent: int
-    """The share of its time that the guest loses to throttling."""
+    """The share of vCPU time lost to throttling."""
 
 
 class RoundCounter:
@@ -77,7 +75,7 @@ class RoundCounter:
         self._ends_at_bytes = 0
 
     def count(self, memory: JsonObject) -> int:
-        """The current round, by the ``ram`` member of ``query-migrate``."""
+        """Return the current pre-copy round, given the ``ram`` member of ``query-migrate``."""
         syncs = memory["dirty-sync-count"]
         # Guest memory, whatever it took on the wire: a page of zeroes takes a few bytes there.
         sent_bytes = (memory["normal"] + memory["duplicate"]) * memory["page-size"]
@@ -88,16 +86,16 @@ class RoundCounter:
 
 
 class Convergence:
-    """Decides when a guest writes faster than it can be sent. Pure.
+    """The convergence policy for a guest that dirties RAM faster than it can be sent. Pure.
 
-    Rounds that win nothing first allow a longer standstill, up to what its operator allows, then slow
-    the guest down, and then end the attempt.
+    Rounds without progress first raise the downtime limit, up to the operator's maximum, then
+    throttle the vCPUs, and finally abort the migration.
     """
 
     def __init__(self, downtime: float) -> None:
         self._most = downtime
         self.downtime = downtime * FIRST_DOWNTIME
-        """As QEMU is to be told."""
+        """The downtime limit to set in QEMU, in seconds."""
         self.slowed = False
         self._round = 0
         self._fastest = 0.0
@@ -106,15 +104,14 @@ class Convergence:
         self._slowing = 0
 
     def look(self, rounds: Rounds) -> str:
-        """``downtime``, ``slow`` or ``give up`` where something is to be changed, else nothing. It is when a
-        round begins that what is left can be compared."""
+        """Return the action for a new pre-copy round: ``downtime``, ``slow``, ``give up`` or none."""
         if rounds.number <= self._round:
             return ""
         self._round = rounds.number
         self._fastest = max(self._fastest, rounds.bytes_per_second)
         remaining = rounds.remaining_bytes
         if rounds.number < 3 or self._least is None or remaining < self._least * STALLED:
-            # The first round sends everything: only what the next ones leave can be compared.
+            # The first round sends all RAM, so only later remainders are comparable.
             self._least = remaining if rounds.number > 1 else None
             self._in_vain = self._slowing = 0
             return ""
@@ -134,24 +131,26 @@ class Convergence:
             return ""
         if remaining > self._fastest * self._most:
             return "give up"
-        # The little that is left would go in the time allowed. QEMU takes the rate of its last rounds for
-        # the link's, and these were too short to fill it.
+        # The remainder fits in the allowed downtime. QEMU underestimates the link from its last
+        # rounds, which were too short to saturate it.
         self._in_vain = 0
         self.downtime = max(self.downtime, 2 * remaining / max(rounds.bytes_per_second, 1.0))
         return "downtime"
 
 
 class Backlog:
-    """Whether the first round, which sends everything, has left this host. QEMU has done with it when the
-    last of it is still in line here: a guest that stood still then would wait for all of that. Pure."""
+    """Tracks whether the first pre-copy round has left this host's send queue. Pure.
+
+    QEMU considers it sent while it is still queued here; pausing then would prolong the downtime.
+    """
 
     def __init__(self) -> None:
         self.first: int | None = None
-        """Batches that were made when the second round began."""
+        """The number of batches produced when the second round began."""
         self.gone = False
 
     def look(self, round: int, counts: PageCounts) -> bool:
-        """Whether it is gone now."""
+        """Return whether the first round has drained from the send queue."""
         if round > 1 and self.first is None:
             self.first = counts.made_batches
         self.gone = self.first is not None and counts.written_batches >= self.first
@@ -159,16 +158,16 @@ class Backlog:
 
 
 async def prepare(guest: Guest, terms: Terms) -> None:
-    """Before the first byte."""
+    """Set QEMU's migration capabilities and parameters before a migration starts."""
     await _switch(guest, on=True)
     await guest.execute(
         "migrate-set-parameters",
         {
             "max-bandwidth": UNLIMITED,
-            # Until the first round has left this host: see Backlog. With 0 QEMU would not even look what
-            # was written meanwhile.
+            # Until the first round has drained: see Backlog. With 0, QEMU would not even sync its
+            # dirty bitmap.
             "downtime-limit": 1,
-            # It is slowed down when it turns out to be needed, not by QEMU's own guess.
+            # Convergence decides when to throttle, not QEMU's heuristic.
             "throttle-trigger-threshold": 100,
             "cpu-throttle-initial": 1,
             "max-cpu-throttle": 1,
@@ -177,8 +176,7 @@ async def prepare(guest: Guest, terms: Terms) -> None:
 
 
 async def forget(guest: Guest) -> None:
-    """After a move that failed: QEMU saves a memory to a file with the same command, and a file has no way
-    back."""
+    """Turn the migration capabilities off again: a later save to a file has no return path."""
     await _switch(guest, on=False)
 
 
@@ -188,7 +186,7 @@ async def _switch(guest: Guest, *, on: bool) -> None:
 
 
 async def receive(guest: Guest, descriptor: int) -> None:
-    """Have a QEMU that waits take the stream at *descriptor*."""
+    """Make the destination QEMU read the incoming migration from *descriptor*."""
     await guest.execute("getfd", {"fdname": NAME}, descriptor=descriptor)
     await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
 
@@ -196,10 +194,11 @@ async def receive(guest: Guest, descriptor: int) -> None:
 async def send(
     guest: Guest, passage: Passage, terms: Terms, progress: Callable[[Rounds], None]
 ) -> None:
-    """Send the guest's memory through *passage* while it runs on. Returns when little enough is left and
-    it stands still; :func:`finish` sends the rest.
+    """Pre-copy the VM's RAM through *passage* until QEMU pauses for switchover.
 
-    Raises VmError: the other side went away, or the guest writes too fast; it runs on.
+    :func:`finish` sends the rest.
+
+    Raises VmError: the destination disconnected, or RAM does not converge; the VM keeps running.
     """
     await guest.execute("getfd", {"fdname": NAME}, descriptor=passage.fileno())
     passage.given()
@@ -228,7 +227,7 @@ async def send(
                     await _allow(guest, policy.downtime)
             elif change := policy.look(rounds):
                 await _change(guest, change, policy.downtime, memory, rounds)
-        # The guest may stand still already: each moment of it counts.
+        # The VM may already be paused, so any delay adds to the downtime.
         pause = FIRST_LOOK if backlog.first is None else LOOK if backlog.gone else QUICK_LOOK
         with trio.move_on_after(pause):
             await news.wait()
@@ -245,10 +244,9 @@ async def _change(
     if change == "give up":
         written = memory["dirty-pages-rate"] * memory["page-size"]
         raise VmError(
-            f"{guest.name} writes to its memory faster than it can be sent",
-            why=f"{written / 1e6:.0f} MB/s were written, {rounds.bytes_per_second / 1e6:.0f} MB/s sent",
-            remedy="allow a longer standstill with --max-downtime, raise --limit, or move it "
-            "when it has less to do",
+            f"{guest.name} dirties its memory faster than it can be migrated",
+            why=f"{written / 1e6:.0f} MB/s dirtied, {rounds.bytes_per_second / 1e6:.0f} MB/s sent",
+            remedy="raise --max-downtime or --limit, or migrate when the VM is less busy",
         )
     if change == "downtime":
         await _allow(guest, downtime)
@@ -264,16 +262,13 @@ async def _change(
 
 
 async def finish(guest: Guest) -> None:
-    """Send what is left. The guest stands still, and its successor has everything.
-
-    Raises VmError: it has not.
-    """
+    """Send the paused VM's remaining state and wait until it has arrived. Raises VmError."""
     await guest.execute("migrate-continue", {"state": "pre-switchover"}, within=STALL_SECONDS)
     await until_done(guest)
 
 
 async def until_done(guest: Guest) -> None:
-    """Wait until QEMU, which sends or receives, says that all memory is there. Raises VmError."""
+    """Wait until QEMU, source or destination, reports the migration complete. Raises VmError."""
     while True:
         news = guest.news
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
@@ -285,7 +280,7 @@ async def until_done(guest: Guest) -> None:
 
 
 async def announce(guest: Guest) -> None:
-    """Have switches learn where the guest is from now on."""
+    """Announce the VM's MAC addresses, so that network switches learn its new location."""
     with contextlib.suppress(VmError):
         rounds = {"initial": 50, "max": 550, "rounds": 5, "step": 100}
         await guest.execute("announce-self", rounds, within=SLOW)
@@ -294,6 +289,6 @@ async def announce(guest: Guest) -> None:
 def _check(guest: Guest, found: dict[str, object]) -> None:
     if found.get("status") in ("failed", "cancelled", "cancelling"):
         raise VmError(
-            f"the memory of {guest.name} did not arrive",
-            why=str(found.get("error-desc") or "the other side went away"),
+            f"memory migration of {guest.name} failed",
+            why=str(found.get("error-desc") or "the peer disconnected"),
         )

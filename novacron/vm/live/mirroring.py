@@ -1,7 +1,7 @@
-"""The disks of a running guest, kept equal with those of a QEMU that waits for it elsewhere.
+"""Mirrors a running VM's disks to the destination QEMU of a migration.
 
-That one exports its disks by NBD. What the guest writes reaches both, so that when it stands still
-nothing is left to copy.
+The destination exports its disks over NBD. Guest writes reach both sides, so nothing is left to
+copy during the downtime.
 """
 
 from __future__ import annotations
@@ -23,28 +23,31 @@ from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.storage import block_nodes, nbd
 
 SOCKET = "nbd"
-"""In the directory of the guest that waits."""
+"""In the destination VM's run directory."""
 JOB = "mirror-"
 PIECE = 1 << 20
 
 
 class Mirror(Record):
-    """A disk to be kept equal."""
+    """A disk to mirror."""
 
     name: str
     """The name of its NBD export."""
     node: str
-    """QEMU's name of what the guest writes to."""
+    """The block node that the guest writes to."""
     changes_only: bool
-    """Whether the other side stands on the same image, and needs only what lies above it."""
+    """Whether the destination has the same backing image and needs only the overlay."""
 
 
-# --- The side that waits ---------------------------------------------------------------------------
+# --- Destination -----------------------------------------------------------------------------------
 
 
 async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:
-    """Let the disks of a QEMU that waits be written from outside. *nodes*: name of the export to QEMU's
-    of the disk. *images*: QEMU's names of images below them, which can be read as ``image/0`` and so on."""
+    """Start QEMU's NBD server and export block nodes.
+
+    *nodes* maps export names to writable nodes. *images* are backing nodes, exported read-only as
+    ``image/0`` and so on.
+    """
     address = {"type": "unix", "data": {"path": SOCKET}}
     await guest.execute("nbd-server-start", {"addr": address, "max-connections": 0})
     for name, node in nodes.items():
@@ -64,28 +67,28 @@ async def flush_exports(guest: Guest, names: Iterable[str]) -> None:
                 await (await nbd.Export.open(stream, name)).flush()
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
             raise VmError(
-                f"cannot flush the disk {name} of {guest.name}",
+                f"cannot flush disk {name} of {guest.name}",
                 why=str(exc) or "QEMU does not respond",
             ) from exc
 
 
 async def close_exports(guest: Guest) -> None:
-    """From now on the disks are the guest's alone."""
+    """Stop QEMU's NBD server and wait until its exports are closed."""
     with contextlib.suppress(QmpError):
         await guest.execute("nbd-server-stop", within=SLOW)
-    while await guest.execute("query-block-exports"):  # noqa: ASYNC110 - QEMU tells nobody
+    while await guest.execute("query-block-exports"):  # noqa: ASYNC110 - no event for this
         await trio.sleep(LOOK / 50)
 
 
 async def serve(guest: Guest, stream: trio.abc.HalfCloseableStream) -> None:
-    """Pass a connection from the other node on to the exports."""
+    """Relay a connection from the source node to the VM's NBD server."""
     async with await connect(guest.directory / SOCKET) as exports:
         await relay(stream, exports)
 
 
 @contextlib.asynccontextmanager
 async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
-    """So many of this node's own to the exports, as sockets."""
+    """Open *number* connections to the VM's NBD server and yield their file descriptors."""
     async with contextlib.AsyncExitStack() as stack:
         found = []
         for _ in range(number):
@@ -94,15 +97,17 @@ async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
         yield found
 
 
-# --- The side that the guest runs on ---------------------------------------------------------------
+# --- Source ------------------------ ---------------------------------------------------------------
 
 
 @contextlib.asynccontextmanager
 async def reaching(
     directory: Path, dial: Callable[[], Awaitable[trio.abc.HalfCloseableStream]]
 ) -> AsyncIterator[str]:
-    """A socket in *directory*, by whose name QEMU reaches the exports; *dial* makes a connection to the
-    other node for each of QEMU's."""
+    """Yield the name of a socket in *directory* that proxies QEMU to the remote NBD server.
+
+    *dial* opens one connection to the destination for each of QEMU's.
+    """
     name = f"mirror-{os.urandom(4).hex()}"
     opened = os.open(directory, os.O_PATH | os.O_DIRECTORY)
     try:
@@ -110,7 +115,7 @@ async def reaching(
         await listener.bind(f"/proc/self/fd/{opened}/{name}")
     finally:
         os.close(opened)
-    # Who may enter the directory is QEMU's user and this node.
+    # Only QEMU's user and this node can enter the directory.
     os.chmod(directory / name, 0o666)
     listener.listen(64)
 
@@ -130,7 +135,7 @@ async def reaching(
 
 
 async def begin(guest: Guest, mirrors: Sequence[Mirror], socket: str) -> None:
-    """Copy the disks, and from then on whatever the guest writes."""
+    """Start block jobs that copy the disks and then mirror every guest write."""
     for mirror in mirrors:
         await guest.execute(
             "blockdev-add",
@@ -160,15 +165,15 @@ async def begin(guest: Guest, mirrors: Sequence[Mirror], socket: str) -> None:
 async def until_equal(
     guest: Guest, mirrors: Sequence[Mirror], progress: Callable[[int, int], None]
 ) -> None:
-    """Raises VmError: a disk could not be copied; says why."""
+    """Wait until all disk mirrors are in sync. Raises VmError if one fails."""
     while mirrors:
         news = guest.news
         jobs = await _jobs(guest)
         for job in jobs:
             if "error" in job or job["status"] in ("concluded", "aborting"):
                 raise VmError(
-                    f"a disk of {guest.name} cannot be copied",
-                    why=str(job.get("error", "the other side went away")),
+                    f"cannot mirror a disk of {guest.name}",
+                    why=str(job.get("error", "the destination disconnected")),
                 )
         progress(
             sum(int(str(job["current-progress"])) for job in jobs),
@@ -181,14 +186,14 @@ async def until_equal(
 
 
 async def end(guest: Guest) -> None:
-    """Let go of the copies. Where the guest stands still and all were equal, they are whole."""
+    """End the mirror jobs. The copies are complete if they were in sync and the VM is paused."""
     news = guest.news
     while jobs := await _jobs(guest):
         for job in jobs:
             id = str(job["id"])
             if job["status"] == "concluded":
                 if "error" in job:
-                    raise VmError(f"a disk of {guest.name} cannot be copied", why=str(job["error"]))
+                    raise VmError(f"cannot mirror a disk of {guest.name}", why=str(job["error"]))
                 await guest.execute("job-dismiss", {"id": id})
             elif job["status"] in ("running", "ready", "paused", "standby"):
                 with contextlib.suppress(QmpError):
@@ -200,7 +205,7 @@ async def end(guest: Guest) -> None:
 
 
 async def abandon(guest: Guest) -> None:
-    """Let go of copies that nobody needs any more, however far they came. Harmless when repeated."""
+    """Abort the mirror jobs, whatever their progress. Idempotent."""
     while jobs := await _jobs(guest):
         for job in jobs:
             with contextlib.suppress(QmpError):
@@ -227,7 +232,7 @@ async def _close(guest: Guest) -> None:
 
 
 async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
-    """Pass on what either says, until one of them has ended."""
+    """Copy data in both directions until either stream ends."""
 
     async def pump(
         source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream

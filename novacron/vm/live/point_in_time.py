@@ -1,8 +1,8 @@
-"""The disks of a machine as they were in one moment, to be read while its guest goes on.
+"""Point-in-time views of a VM's disks, readable while the guest keeps running.
 
-Before the guest overwrites a block, QEMU saves the old one in a scratch file beside the disk ("fleecing"). So the
-guest never waits for whoever reads. A bitmap named after the moment notes what is written from then on; it lasts
-as long as that QEMU and the disk's top layer do.
+Before the guest overwrites a block, QEMU saves the old one in a scratch file beside the disk
+("fleecing"), so the guest never waits for the reader. A dirty bitmap named after the checkpoint
+tracks later writes; it lasts as long as that QEMU and the disk's active overlay.
 """
 
 from __future__ import annotations
@@ -32,33 +32,32 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 PAST: Final = "past-"
-"""Begins the names of nodes, jobs and exports."""
+"""Also the prefix of jobs and exports."""
 SINCE: Final = "since-"
-"""Begins the names of bitmaps."""
 CHANGED: Final = "changed"
 MAX_SNAPSHOTS_TO_LIST: Final = 20
-WHAT: Final = "read a disk as it is now"
+WHAT: Final = "take a point-in-time view of a disk"
 
 _bitmaps: WeakKeyDictionary[Guest, set[tuple[str, str]]] = WeakKeyDictionary()
-"""By QEMU, the node and name of each bitmap that it may have."""
+"""The node and name of each dirty bitmap that a QEMU may have."""
 
 
 class View(Record):
-    """One disk."""
+    """A point-in-time NBD export of one disk."""
 
     export: nbd.Export
     size_bytes: int
     tracked: bool
-    """Whether the extents of *export* tell what has changed; else they tell where the holes are."""
+    """Whether the extents of *export* show changed blocks; otherwise they show allocation."""
 
 
 def written(machine: Vm) -> list[Disk]:
-    """Its disks but for media and the seed."""
+    """Return the VM's disks except ISOs and the cloud-init seed."""
     return writable_disks(machine)
 
 
 async def fingerprint(pools: Pools, machine: Vm) -> str:
-    """The fingerprint of a stopped machine: the same for as long as nothing writes to its disks."""
+    """Return a hash of a stopped VM's disk file metadata, which changes on any write."""
     found = []
     for disk in written(machine):
         status = await trio.Path(pools.get(disk.pool).place(disk.file)).stat()
@@ -68,8 +67,11 @@ async def fingerprint(pools: Pools, machine: Vm) -> str:
 
 @contextlib.asynccontextmanager
 async def of_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[View]]:
-    """This takes no lock, so that the machine can start at any time: what was read counts only if the
-    :func:`fingerprint` is the same afterwards."""
+    """Open read-only views of a stopped VM's disks.
+
+    Takes no lock, so the VM can start at any time: the data is valid only if :func:`fingerprint` is
+    unchanged afterwards.
+    """
     async with contextlib.AsyncExitStack() as stack:
         views = []
         for disk in written(machine):
@@ -94,12 +96,14 @@ async def of_running(
     *,
     freeze: bool,
 ) -> AsyncIterator[Sequence[View]]:
-    """However this ends, :func:`release` has to follow before anything else is done to the disks.
+    """Open point-in-time views of a running VM's disks.
+
+    Always call :func:`release` afterwards, before any other disk operation.
 
     Args:
-      moment: A new name for this one.
-      earlier: The name of one of which the reader has the disks with the ids *known*.
-      freeze: Whether the guest's agent, if it has one, freezes its file systems for that moment.
+      checkpoint: A new name for this point in time.
+      earlier: A previous checkpoint, from which the reader has the disks with the ids *known*.
+      freeze: Whether to freeze the file systems through the guest agent, if there is one.
     """
     disks = written(machine)
     # Before any scratch file is open: looking a node up is slow while QEMU has a new file.
@@ -141,7 +145,7 @@ async def of_running(
 
 
 async def release(pools: Pools, machine: Vm, guest: Guest | None) -> None:
-    """Take back what :func:`of_running` made, however far it came, also in an earlier run of the node."""
+    """Remove the jobs, nodes and scratch files of :func:`open_running`, even after a crash."""
     if guest is not None:
         nodes = await block_nodes.node_names(guest)
         if names := [node for node in nodes if node.startswith(PAST)]:
@@ -167,8 +171,11 @@ def _scratch(disk: Disk) -> str:
 
 
 async def _leftover_bitmaps(vm: Vm, guest: Guest) -> set[tuple[str, str]]:
-    """Those of an earlier run of the node. On a long chain they are left to end with QEMU: it would be
-    blocked for many seconds by listing them, and they take 2 MiB for each TiB of disk."""
+    """Return the dirty bitmaps left from before a node restart.
+
+    They are ignored on a long backing chain: listing them would block QEMU for many seconds, and
+    they only take 2 MiB per TiB of disk.
+    """
     if len(vm.snapshots) > MAX_SNAPSHOTS_TO_LIST:
         return set()
     return {
@@ -180,7 +187,7 @@ async def _leftover_bitmaps(vm: Vm, guest: Guest) -> set[tuple[str, str]]:
 
 
 async def _forget_moments(guest: Guest, but: str) -> set[str]:
-    """Remove the bitmaps of other moments. Returns the nodes that know what was written since *but*."""
+    """Remove the dirty bitmaps of all checkpoints except *but*; return the nodes that have it."""
     tracking = set()
     for node, name in sorted(_bitmaps[guest]):
         bitmap = {"node": node, "name": name}
@@ -199,7 +206,7 @@ async def _add_scratch(
     pools: Pools, hypervisor: Hypervisor, guest: Guest, disk: Disk, node: str
 ) -> None:
     pool = pools.get(disk.pool)
-    await pools.require(pool, volumes.THIN, f"what {guest.name} overwrites while it is read")
+    await pools.require(pool, volumes.THIN, f"the copy-before-write scratch file of {guest.name}")
     async with files.creating(pool, _scratch(disk), replace=True) as new:
         await qemu_img.create(new, disk.size_bytes, what=WHAT)
     path = str(pool.place(_scratch(disk)))
@@ -223,7 +230,7 @@ def _actions(disk: Disk, node: str, moment: str, earlier: str) -> list[dict[str,
         ("block-dirty-bitmap-add", {"node": node, "name": SINCE + moment}),
     ]
     if earlier:
-        # A copy: the earlier bitmap goes on, for the case that the reader does not get to the end.
+        # Export a copy: the earlier bitmap keeps tracking in case the reader fails.
         source = {"node": node, "name": SINCE + earlier}
         actions += [
             ("block-dirty-bitmap-add", {"node": name, "name": CHANGED, "disabled": True}),

@@ -1,4 +1,4 @@
-"""The memory of a running guest, saved to a file and taken up again."""
+"""Saves a running VM's memory to a file, and restores it."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from novacron.vm.storage.qemu_img import Progress
 
 NAME = "memory"
 PAUSE = 50
-"""Milliseconds that the guest may stand still for the last of its memory, as far as QEMU can tell."""
+"""As estimated by QEMU."""
 ROUNDS = 4
-"""Times that QEMU goes over the memory while the guest writes to it, before it has to stand still."""
+"""After these the VM is paused to finish the save."""
 PAUSE_LOOK = 0.002
 
 
@@ -37,14 +37,14 @@ async def save(
     between: Callable[[], Awaitable[None]],
     progress: Progress | None,
 ) -> Saved:
-    """Save the guest's memory to the new volume *name*. It keeps running, and is paused only for
-    what it wrote last and for *between*, which sees its disks as its memory does.
+    """Save the running VM's memory to the new volume *name*.
 
-    Where this fails or is cut off, :func:`let_go` sees to the guest.
+    The VM pauses only for its last dirty pages and for *while_paused*, which sees disks consistent
+    with the memory. After a failure or interruption, call :func:`recover_guest`.
 
     Raises:
-      VmCapacityError: the disk is full.
-      VmError: QEMU cannot; says why.
+      VmCapacityError: the pool is full.
+      VmError: QEMU failed to save.
     """
     await guest.freezer.check_thawed()
     held = await hold(guest)
@@ -75,7 +75,7 @@ def _check_written(guest: Guest, error: OSError | None) -> None:
         raise (VmCapacityError if full else VmError)(
             f"cannot save the memory of {guest.name}",
             why=error.strerror or str(error),
-            remedy="free space in its pool" if full else "check the disk of its pool",
+            remedy="free space in the VM's pool" if full else "check the pool's disk",
         ) from error
 
 
@@ -97,7 +97,7 @@ async def _until(guest: Guest, status: str, running: bool, progress: Progress | 
             why = found.get("error-desc", found["status"])
             raise VmError(f"cannot save the memory of {guest.name}", why=why)
         if running and memory.get("dirty-sync-count", 0) > ROUNDS:
-            # It writes faster than the disk does.
+            # The guest dirties RAM faster than the disk can write.
             await guest.execute("stop", within=SLOW)
             running = False
         if progress is not None and memory.get("total"):
@@ -106,9 +106,9 @@ async def _until(guest: Guest, status: str, running: bool, progress: Progress | 
 
 
 async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[], str]) -> None:
-    """Give a QEMU that waits for it the memory in the volume *name*, and resume the guest.
+    """Load the saved memory in volume *name* into a waiting QEMU, and resume the VM.
 
-    Raises VmUnavailableError: QEMU cannot use it and has ended. *failure* tells what it said.
+    Raises VmUnavailableError: QEMU rejected it and exited; *failure* returns QEMU's error.
     """
     copy = None
     try:
@@ -124,7 +124,7 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
             raise VmUnavailableError(
                 f"cannot read the saved memory of {guest.name}",
                 why=f"{name}: {copy.error.strerror}",
-                remedy="check the disk of its pool",
+                remedy="check the pool's disk",
             ) from exc
         if guest.ended.is_set():
             raise _useless(guest, await trio.to_thread.run_sync(failure)) from exc
@@ -143,8 +143,8 @@ async def _until_loaded(guest: Guest) -> None:
 
 def _useless(guest: Guest, why: str) -> VmUnavailableError:
     return VmUnavailableError(
-        f"QEMU cannot take up the saved memory of {guest.name}",
+        f"QEMU cannot restore the saved memory of {guest.name}",
         why=why,
-        remedy="another QEMU or processor may have saved it; its disks are whole: "
+        remedy="a different QEMU or CPU may have saved it; the disks are intact and can be cloned: "
         f"novacron vm clone {guest.name} NAME --snapshot SNAPSHOT",
     )

@@ -17,8 +17,8 @@ _KEY = ("vm", "bridges")
 
 
 def allowed_bridges(node_arguments: Sequence[str]) -> list[str]:
-    """As a node with these arguments and this environment would find them now. A mistake in another
-    key does not count: it must not keep a running node from restarting a VM.
+    """Return ``vm.bridges`` as a node with these arguments and this environment would read it.
+    Errors in other keys are ignored: they must not prevent a running node from restarting a VM.
 
     Raises VmUnavailableError: the configuration cannot be read, or this key is invalid.
     """
@@ -45,15 +45,15 @@ def allowed_bridges(node_arguments: Sequence[str]) -> list[str]:
     layers.add_environment(os.environ, warn=False)
     layers.add_overrides(options.overrides_from(args))
     entry = layers.merged({}).get(_KEY)
-    # A problem without a key is one of a whole file, which may be the one that names the bridges.
+    # A problem without a key affects a whole file, which may be the one that lists the bridges.
     problems = [problem for problem in layers.problems if problem.key in ("", ".".join(_KEY))]
     if entry is not None:
         problems += validate_layer({_KEY: entry})
     if problems:
         raise VmUnavailableError(
-            "the network service cannot tell which bridges are allowed",
+            "the network service cannot determine the allowed bridges",
             why=f"{problems[0].source}: {problems[0].message}",
-            remedy="correct the configuration; `novacron config check` shows the mistake",
+            remedy="run `novacron config check` and correct the configuration",
             key="vm.bridges",
         )
     return [] if entry is None else list(entry.value)

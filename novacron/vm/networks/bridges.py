@@ -13,20 +13,19 @@ from novacron.vm.networks.client import NetworkService
 
 
 def check_bridge(bridge: str, allowed: tuple[str, ...]) -> None:
-    """Raises VmInvalidError: the operator of this host does not offer it, or it is not there."""
+    """Raise VmInvalidError unless *bridge* is allowed on this node and exists."""
     if bridge not in allowed:
         raise VmInvalidError(
             f"cannot connect a VM to {bridge}",
-            why="this node offers " + (", ".join(allowed) or "no bridge"),
-            remedy="add it to the configuration and restart the node, or leave --bridge out for a "
-            "network behind this host",
+            why="this node allows " + (", ".join(allowed) or "no bridge"),
+            remedy="add the bridge to the configuration and restart the node, or omit --bridge to use NAT",
             key="vm.bridges",
         )
     tap.check_exists(bridge)
 
 
 class Bridges:
-    """Without ``vm.network_service`` the node creates taps itself, which root can."""
+    """Opens taps through ``vm.network_service``, or directly (as root) if that is unset."""
 
     def __init__(self, settings: VmSettings) -> None:
         self._allowed = settings.bridges
@@ -34,7 +33,10 @@ class Bridges:
         self._service = NetworkService(Path(path)) if path else None
 
     async def open_tap(self, bridge: str) -> int:
-        """The descriptor of a new tap on *bridge*, which the caller closes. Raises VmError."""
+        """Create a tap on *bridge* and return its descriptor for the caller to close.
+
+        Raises VmError.
+        """
         # At every start: a VM that was imported or migrated here has passed no check of this node.
         check_bridge(bridge, self._allowed)
         if self._service is None:

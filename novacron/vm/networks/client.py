@@ -1,4 +1,4 @@
-"""The node's side of the network service."""
+"""The node's client for the network service."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from novacron.vm.networks import messages
 from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
 
 RESTART_SECONDS = 5.0
-"""How long a service that is not there is waited for: it may be starting."""
+"""How long to wait for an absent service, which may be starting."""
 RESPONSE_SECONDS = 30.0
 RETRY_SECONDS = 0.1
 
 
 class NetworkService:
-    """Every method raises VmUnavailableError, or the VmInvalidError that the service reports."""
+    """A network service client. Methods raise VmUnavailableError or VmInvalidError."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -33,12 +33,12 @@ class NetworkService:
         return Status._read(result)
 
     async def open_tap(self, bridge: str) -> int:
-        """The descriptor of a new tap on *bridge*, which the caller closes."""
+        """Create a tap on *bridge* and return its descriptor for the caller to close."""
         _, descriptors = await self._ask(OpenTap(bridge))
         if not descriptors:
             raise VmUnavailableError(
                 f"cannot connect a VM to {bridge}",
-                why="the tap did not arrive, as when the node has too many open files",
+                why="no tap descriptor was received; the node may have too many open files",
                 remedy="restart the node; VMs keep running",
             )
         return descriptors[0]
@@ -50,7 +50,7 @@ class NetworkService:
                 try:
                     return await self._exchange(request)
                 except (FileNotFoundError, ConnectionError, BlockingIOError) as exc:
-                    # Asking again is safe: a tap that nobody received is gone.
+                    # Retrying is safe: the kernel deletes a tap that was never received.
                     if trio.current_time() >= give_up:
                         raise self._unreachable(exc.strerror or str(exc)) from exc
                 except (OSError, ValueError) as exc:
@@ -60,8 +60,8 @@ class NetworkService:
 
     async def _exchange(self, request: Request) -> tuple[dict[str, Any], list[int]]:
         with await connect_socket(self._path, socket.SOCK_SEQPACKET) as connection:
-            # A service that refuses this user hangs up without reading. The kernel reports that first,
-            # once, and then hands over the refusal.
+            # A service that rejects this user closes without reading. The kernel reports the reset
+            # once, and then delivers the error response.
             with contextlib.suppress(ConnectionError):
                 await connection.send(messages.encode_request(request))
             try:
@@ -70,7 +70,7 @@ class NetworkService:
                 packet, descriptors = await _receive(connection)
         try:
             if not packet:
-                raise ConnectionResetError("the service hung up")
+                raise ConnectionResetError("the service closed the connection")
             return messages.decode_response(packet), descriptors
         except BaseException:
             for descriptor in descriptors:
@@ -81,7 +81,7 @@ class NetworkService:
         return VmUnavailableError(
             "cannot reach the network service, which connects VMs to bridges",
             why=f"{self._path}: {cause}",
-            remedy=f"systemctl restart {UNIT}; if there is no such unit, install it from "
+            remedy=f"systemctl restart {UNIT}; if the unit is missing, install it from "
             "configs/systemd and run systemctl daemon-reload first",
             key="vm.network_service",
         )

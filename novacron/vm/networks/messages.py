@@ -1,8 +1,10 @@
-"""What the node and the network service say to each other.
+"""The protocol between the node and the network service.
 
 A connection carries one request and one response, each a JSON object in one packet. A request is
-``{"kind": KIND, FIELD: VALUE, …}``. A response is ``{"result": {…}}``, perhaps with a descriptor, or
-``{"error": {…}}``. Requests are read strictly: a service that ignored a field, such as a filter, would do
+``{"kind": KIND, FIELD: VALUE, …}``. A response is ``{"result": {…}}``, perhaps with a descriptor,
+or
+``{"error": {…}}``. Requests are read strictly: a service that ignored a field, such as a filter,
+would do
 less than it was asked and report success. Results may grow.
 """
 
@@ -20,13 +22,13 @@ LONGEST_MESSAGE_BYTES = 65536
 
 
 class Ping(Record):
-    """Answered with :class:`Status`."""
+    """A request for the service's :class:`Status`."""
 
     kind: ClassVar[str] = "ping"
 
 
 class OpenTap(Record):
-    """Answered with the descriptor of a new tap."""
+    """A request for the descriptor of a new tap."""
 
     kind: ClassVar[str] = "open_tap"
     bridge: str
@@ -39,7 +41,7 @@ class Status(Record):
     version: str
     """The release that the service runs."""
     bridges: list[str]
-    """Those that it allows."""
+    """The allowed bridges."""
 
 
 def encode_request(request: Request) -> bytes:
@@ -47,7 +49,7 @@ def encode_request(request: Request) -> bytes:
 
 
 def decode_request(packet: bytes) -> Request:
-    """Raises VmUnavailableError: it is no request of this release."""
+    """Parse a request. Raises VmUnavailableError if this release does not know it."""
     try:
         fields = json.loads(packet)
     except (ValueError, RecursionError):
@@ -62,7 +64,7 @@ def decode_request(packet: bytes) -> Request:
                 return request
     raise VmUnavailableError(
         "the network service does not understand the request",
-        why="it may be of another release than the node",
+        why="the service and the node may run different releases",
         remedy=f"systemctl restart {UNIT}; VMs keep running",
     )
 
@@ -77,11 +79,11 @@ def encode_error(error: NovaCronError) -> bytes:
 
 
 def decode_response(packet: bytes) -> dict[str, Any]:
-    """The result.
+    """Parse a response and return its result.
 
     Raises:
-      VmInvalidError, VmUnavailableError: what the service reports.
-      ValueError: it is no response.
+      VmInvalidError, VmUnavailableError: the service reported an error.
+      ValueError: the response is malformed.
     """
     match json.loads(packet):
         case {"result": dict(result)}:
@@ -89,4 +91,4 @@ def decode_response(packet: bytes) -> dict[str, Any]:
         case {"error": {"code": code, "what": what, "why": why, "remedy": remedy, "key": key}}:
             kind = VmInvalidError if code == VmInvalidError.code else VmUnavailableError
             raise kind(what, why=why, remedy=remedy, key=key)
-    raise ValueError("neither a result nor an error")
+    raise ValueError("malformed response: neither a result nor an error")

@@ -27,15 +27,15 @@ from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
 log = logging.getLogger("novacron.network-service")
 
 REQUEST_TIMEOUT_SECONDS = 5.0
-"""A client that connects and says nothing holds up the others for no longer."""
+"""Bounds how long an idle client can block the others."""
 
 _CREDENTIALS = struct.Struct("iII")
 """struct ucred: pid, uid, gid."""
 
 
 def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, Any], list[int]]:
-    """The result, and the descriptors that go with it. Raises VmError."""
-    # Not at the top: the configuration's schema doubles the memory of a service that most hosts never ask.
+    """Handle a request; return its result and the descriptors to send. Raises VmError."""
+    # Imported late: the configuration schema doubles the memory of a service most hosts never use.
     from novacron.vm.networks.allowed_bridges import allowed_bridges
 
     allowed = allowed_bridges(node_arguments)
@@ -54,26 +54,25 @@ def _not_allowed(bridge: str, allowed: Sequence[str]) -> VmInvalidError:
     return VmInvalidError(
         f"cannot connect a VM to {bridge}",
         why="the network service allows " + (", ".join(allowed) or "no bridge"),
-        remedy="list it in /etc/novacron/novacron.yaml; the service does not see what a drop-in of "
-        "novacron.service sets",
+        remedy="list the bridge in /etc/novacron/novacron.yaml; the service does not see settings in drop-ins of novacron.service",
         key="vm.bridges",
     )
 
 
 def _check_peer(connection: socket.socket, allowed_uid: int) -> None:
-    """File permissions are not enough: QEMU runs in the node's group."""
+    """Reject clients except root and the node's user. File modes would also admit QEMU."""
     found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     _, uid, _ = _CREDENTIALS.unpack(found)
     if uid not in (0, allowed_uid):
         raise VmUnavailableError(
-            f"the network service refuses user {uid}",
-            why=f"it serves only root and user {allowed_uid}",
-            remedy=f"name the node's user after --allow in {UNIT}",
+            f"the network service denied access to user {uid}",
+            why=f"only root and user {allowed_uid} are allowed",
+            remedy=f"pass the node's user to --allow in {UNIT}",
         )
 
 
 def _serve_one(connection: socket.socket, allowed_uid: int, node_arguments: Sequence[str]) -> None:
-    """Raises OSError: the client left, or said nothing."""
+    """Serve one request. Raises OSError if the client disconnects or times out."""
     connection.settimeout(REQUEST_TIMEOUT_SECONDS)
     try:
         _check_peer(connection, allowed_uid)
@@ -102,7 +101,7 @@ def _listen(path: Path) -> socket.socket:
     if path.is_socket():
         path.unlink()
     listener.bind(str(path))
-    # Who gets this far is up to the directory, and who is served to _check_peer.
+    # The directory's permissions and _check_peer control access.
     path.chmod(0o666)
     listener.listen()
     return listener
@@ -114,19 +113,21 @@ def main() -> int:
         description="Create tap devices for a NovaCron node that has no privileges.",
     )
     parser.add_argument("--allow", required=True, metavar="USER", help="the node's user")
-    parser.add_argument("socket", type=Path, metavar="SOCKET", help="where to listen")
+    parser.add_argument(
+        "socket", type=Path, metavar="SOCKET", help="path of the Unix socket to listen on"
+    )
     parser.add_argument(
         "node_arguments",
         nargs=argparse.REMAINDER,
         metavar="ARGUMENT",
-        help="the node's arguments, of which --config and --set may decide vm.bridges",
+        help="the node's arguments; --config and --set among them may set vm.bridges",
     )
     args = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     try:
         allowed_uid = pwd.getpwnam(args.allow).pw_uid
     except KeyError:
-        parser.error(f"there is no user {args.allow}")
+        parser.error(f"user {args.allow} does not exist")
     try:
         listener = _listen(args.socket)
     except OSError as exc:
