@@ -1,4 +1,4 @@
-"""What the commands that list the rows of all nodes have in common."""
+"""Helpers for commands that list items from all nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from novacron.cli.client import NodeClient, NodeLacksError
 from novacron.cli.output.tables import cell
 
 TIMEOUT_SECONDS = 20.0
-"""Longer than the node holds a call and then waits for the others."""
+"""Covers a long poll on the node plus its wait for the other nodes."""
 
 
 def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
@@ -21,14 +21,14 @@ def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
         "--cluster",
         dest="all_nodes",
         action="store_true",
-        help=f"the {rows} of all nodes; those that cannot be asked are named",
+        help=f"list the {rows} of all nodes, and report unreachable nodes",
     )
 
 
 def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> Any:
-    """The answer to ``GET /cluster/SUBJECT``. The client's ``--node`` becomes a filter.
+    """Send ``GET /cluster/SUBJECT`` and return the response; ``--node`` becomes a filter.
 
-    Raises ApiError: as :meth:`NodeClient.get`.
+    Raises ApiError as :meth:`NodeClient.get` does.
     """
     asked = {**query, "node": client.node}
     given = {name: value for name, value in asked.items() if value not in (None, "")}
@@ -40,8 +40,8 @@ def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> 
             raise
         raise NodeLacksError(
             f"the node at {client.address} cannot show the {subject} of other nodes",
-            why="its release is older",
-            remedy="upgrade it, or ask an upgraded node with --address",
+            why="the node runs an older release",
+            remedy="upgrade the node, or connect to an upgraded node with --address",
         ) from exc
     finally:
         client.node = node
@@ -52,7 +52,7 @@ def warn(text: str) -> None:
 
 
 def missing_notes(answer: Mapping[str, Any], rows: str) -> list[str]:
-    """A line for each node whose *rows* the answer lacks. A node of an older release names none."""
+    """Return a warning for each node whose *rows* are missing; older releases report none."""
     return [
         cell(f"the {rows} of {node['name']} are missing: {node['why']}")
         for node in answer.get("missing_nodes", ())
@@ -60,6 +60,9 @@ def missing_notes(answer: Mapping[str, Any], rows: str) -> list[str]:
 
 
 def warn_of_missing(answer: Mapping[str, Any], rows: str) -> None:
-    """Not for commands that ``--watch`` redraws: those print the notes below their table."""
+    """Warn on standard error about the nodes that are missing from a response.
+
+    Not for commands that ``--watch`` redraws: those print the notes below their table.
+    """
     for note in missing_notes(answer, rows):
         warn(note)

@@ -1,6 +1,6 @@
-"""``novacron completion``, and what the shell asks at each TAB.
+"""``novacron completion`` and the shell's tab completion handler.
 
-argcomplete finds from the parsers what may follow; the names of what a node has are asked of it.
+argcomplete derives candidates from the parsers; names of VMs, images and so on come from the node.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 SHELLS = ("bash", "zsh", "fish")
 
 _DEADLINE = 0.7
-"""Seconds for the node's answer: a person waits, and may type on without it."""
+"""Short, because the user is waiting at the prompt."""
 
 _FILES = frozenset(("FILE", "DIR", "PATH"))
-"""Metavars of the arguments that take a file of this host."""
+"""Metavars of the arguments that take a local file."""
 
 _VMS, _IMAGES, _NODES = ("vms", "name"), ("images", "name"), ("nodes", "name")
 _NAMED = {
@@ -44,19 +44,17 @@ _NAMED = {
     "novacron receive NODE:PATH": _NODES,
     **{f"novacron {group} NODE": _NODES for group in ("node", "vm", "image", "pool", "task", "ml")},
 }
-"""Command and what its argument is called, to where the node tells its values: path and member."""
+"""Maps a command and metavar to the API path and field that list its values."""
 
 _NEW = frozenset(("novacron vm create", "novacron vm import"))
-"""Commands whose NAME is not taken yet."""
+"""Commands whose NAME must be new, and so is not completed."""
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``completion``."""
     parser = subparsers.add_parser(
         "completion",
-        help="have the shell complete commands, options and names",
-        description="Print a script that has a shell complete the commands and options of novacron, and\n"
-        "the names of machines, images, pools, transfers and tasks while the node runs.",
+        help="Print a shell completion script",
+        description="Print a shell script that completes novacron's commands and options and, while the node is\nrunning, the names of VMs, images, pools, transfers and tasks.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
@@ -70,20 +68,20 @@ def register(subparsers: Subparsers) -> None:
             ]
         ),
     )
-    parser.add_argument("shell", choices=SHELLS, help="which shell")
+    parser.add_argument("shell", choices=SHELLS, help="shell to generate the script for")
     parser.set_defaults(run=print_script)
 
 
 def print_script(args: argparse.Namespace) -> int:
     from argcomplete.shell_integration import shellcode
 
-    # Without its defaults: where nothing fits, a file does not either.
+    # Omit the default options, which fall back to file names when nothing matches.
     print(shellcode(["novacron"], shell=args.shell, complete_arguments=["-o", "nospace"]))
     return 0
 
 
 def complete() -> None:
-    """Answer the shell, which has said in its variables what was typed; does not return."""
+    """Answer the completion request in the shell's environment variables, then exit."""
     import argcomplete
     from argcomplete.lexers import split_line
 
@@ -98,7 +96,7 @@ def complete() -> None:
 
 
 def parser_for(typed: list[str]) -> argparse.ArgumentParser:
-    """The parser of the command in the words *typed*, which completes also what a node names."""
+    """Return the argument parser for the partly typed command line *typed*."""
     from novacron.cli.parser import build_parser
 
     if typed[:1] == ["boot"]:
@@ -120,7 +118,7 @@ def _values(
     parser: argparse.ArgumentParser,
     **others: object,
 ) -> list[str]:
-    """Completions of an argument that has no fixed choices."""
+    """Return the completions of an argument that has no fixed choices."""
     found: list[str] = []
     for kind in str(action.metavar).split("|"):
         if kind in _FILES:
@@ -145,7 +143,7 @@ def _values(
 
 
 def known_names(typed: list[str], path: str, member: str) -> list[str]:
-    """Names from the node that the words *typed* choose; none on an error, which a shell cannot show."""
+    """Fetch completion candidates from the node; return none on error."""
     from novacron.cli.client import NodeLacksError, add_node_options, client_for
     from novacron.config.options import add_configuration_options
     from novacron.errors import NovaCronError
@@ -157,7 +155,7 @@ def known_names(typed: list[str], path: str, member: str) -> list[str]:
         client = client_for(options.parse_known_args(typed)[0])
         answer: Any
         if path == "vms":
-            # Also those of other nodes, as they are known: nobody waits for one that is away.
+            # Include other nodes' VMs from the cache, so as not to wait for an unreachable node.
             with suppress(NodeLacksError):
                 answer = client.get("cluster/vms?fresh=false", deadline=_DEADLINE)
                 return [str(one[member]) for one in answer["vms"] + answer["elsewhere"]]

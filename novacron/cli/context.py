@@ -1,4 +1,4 @@
-"""``novacron context``: names for the clusters that somebody looks after."""
+"""``novacron context``: manage named connections to clusters."""
 
 from __future__ import annotations
 
@@ -18,31 +18,28 @@ _ADD = "novacron context add prod node-a:7400 --token-file prod.token --ca-file 
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``context`` and its actions."""
     actions = add_group(
         subparsers,
         "context",
-        "names for clusters: add, use, list, delete",
-        "A context names a node's address, a token and an authority, so that commands need none of them.\n"
-        f"--context goes before {VARIABLE}, and that before `use`. The context local is the node of\n"
-        "this host. Contexts are kept in ~/.config/novacron/contexts.json. Without an action it lists.",
-        [(_ADD, "once"), ("novacron vm list --context prod", "ask it")],
+        "Manage named connections to clusters",
+        f"A context stores a node's address, a token file and a CA under a name. --context overrides\n{VARIABLE}, which overrides `use`. The context local is the node on this host. Contexts\nare stored in ~/.config/novacron/contexts.json. The default action is `list`.",
+        [(_ADD, "add a context"), ("novacron vm list --context prod", "ask it")],
     )
     listing = add_node_action(
         actions,
         "list",
         list_contexts,
-        "list the contexts",
-        "List the contexts, and which is in use.",
+        "List contexts",
+        "List contexts and mark the current one.",
         [("novacron context list", "a table")],
     )
-    listing.add_argument("--json", action="store_true", help="print them as JSON")
+    listing.add_argument("--json", action="store_true", help="print the list as JSON")
     adding = add_node_action(
         actions,
         "add",
         add_context,
-        "give a cluster a name",
-        "Ask the node whether it takes the token, and keep how it is reached. The files stay where they\nare, and are read by each command.",
+        "Add a context",
+        "Check that the node accepts the token, and save the connection settings. The token and CA\nfiles are not copied; each command reads them.",
         [
             (_ADD, "TLS, unless the address is loopback or begins with http://"),
             (
@@ -51,60 +48,61 @@ def register(subparsers: Subparsers) -> None:
             ),
         ],
     )
-    adding.add_argument("name", type=_name, metavar="NAME", help="what to call it")
+    adding.add_argument("name", type=_name, metavar="NAME", help="context name")
     adding.add_argument(
         "address",
         metavar="HOST:PORT",
-        help="REST interface of one of its nodes (default port 7400), or a URL",
+        help="REST API address of a cluster node (default port 7400), or a URL",
     )
     adding.add_argument(
-        "--token-file", required=True, type=_file, metavar="FILE", help="file with the API token"
+        "--token-file", required=True, type=_file, metavar="FILE", help="API token file"
     )
     adding.add_argument(
         "--ca-file",
         type=_file,
         metavar="FILE",
-        help="the cluster's pki/ca.pem (default: the system's authorities)",
+        help="the cluster's pki/ca.pem (default: the system's CAs)",
     )
     adding.add_argument(
         "--proxy",
         type=_proxy,
         metavar="URL|env",
-        help="HTTP proxy to tunnel through, or env for the one that curl takes from https_proxy, "
-        "http_proxy or all_proxy; no_proxy applies to both (default: none)",
+        help="HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
     )
-    adding.add_argument("--replace", action="store_true", help="also if the name is taken")
-    adding.add_argument("--no-check", action="store_true", help="do not ask the node")
+    adding.add_argument("--replace", action="store_true", help="replace an existing context")
+    adding.add_argument("--no-check", action="store_true", help="do not test the connection")
     using = add_node_action(
         actions,
         "use",
         use_context,
-        "choose the cluster that commands ask",
-        "Have commands ask this context, where their options and variables name no node.",
-        [("novacron context use local", "back to the node of this host")],
+        "Set the current context",
+        "Set the context that commands use when no option or variable selects a node.",
+        [("novacron context use local", "switch back to the local node")],
     )
     deleting = add_node_action(
         actions,
         "delete",
         delete_context,
-        "forget a context",
-        "Forget a context. Its files stay, and its token stays valid.",
-        [("novacron context delete prod", "if it was in use, local is from now on")],
+        "Delete a context",
+        "Delete a context. Its files are kept, and its token stays valid.",
+        [("novacron context delete prod", "switches to local if prod was current")],
     )
     for parser in (using, deleting):
-        parser.add_argument("name", metavar="CONTEXT", help="its name")
+        parser.add_argument("name", metavar="CONTEXT", help="context name")
 
 
 def _name(text: str) -> str:
     if text == LOCAL or not re.fullmatch(r"\w[\w.-]{0,62}", text):
-        raise argparse.ArgumentTypeError("up to 63 letters, digits, -, _ and dots, and not local")
+        raise argparse.ArgumentTypeError(
+            "use up to 63 letters, digits, -, _ and dots; the name local is reserved"
+        )
     return text
 
 
 def _file(text: str) -> str:
     path = os.path.abspath(os.path.expanduser(text))
     if not os.path.isfile(path):
-        raise argparse.ArgumentTypeError(f"{path} is not a file that later commands can read")
+        raise argparse.ArgumentTypeError(f"{path} is not a regular file")
     return path
 
 
@@ -120,7 +118,7 @@ def _proxy(text: str) -> str:
 
 
 def _shown_proxy(setting: str) -> str:
-    """Without its credentials."""
+    """Return the proxy setting without its credentials."""
     if setting in ("", proxies.FROM_ENVIRONMENT):
         return setting
     try:
@@ -146,39 +144,41 @@ def list_contexts(args: argparse.Namespace) -> int:
 def add_context(args: argparse.Namespace) -> int:
     context = Context(args.address.strip(), args.token_file, args.ca_file or "", args.proxy or "")
     client = context_client(context)
-    role = "" if args.no_check else f" as {cell(client.get('whoami', 'take the token')['role'])}"
+    role = "" if args.no_check else f" as {cell(client.get('whoami', 'accept the token')['role'])}"
     contexts = Contexts()
     if args.name in contexts.known and not args.replace:
         raise ContextError(
-            f"there is a context {args.name} already", remedy="add --replace, or take another name"
+            f"context {args.name} already exists", remedy="add --replace, or choose another name"
         )
     contexts.known[args.name] = context
     contexts.save()
-    print(f"{args.name} asks {client.url}{role}; `novacron context use {args.name}` chooses it")
+    print(
+        f"added context {args.name} for {client.url}{role}; select it with `novacron context use {args.name}`"
+    )
     return 0
 
 
 def use_context(args: argparse.Namespace) -> int:
     contexts = Contexts()
-    where = "the node of this host" if args.name == LOCAL else contexts.find(args.name).address
+    where = "the local node" if args.name == LOCAL else contexts.find(args.name).address
     contexts.current = args.name
     contexts.save()
-    print(f"commands ask {cell(where)} from now on")
+    print(f"commands now connect to {cell(where)}")
     if (other := unless_named()) != args.name:
         print(
-            f"novacron: in this shell a NOVACRON_ variable still chooses {other}", file=sys.stderr
+            f"novacron: a NOVACRON_ variable in this shell still selects {other}", file=sys.stderr
         )
     return 0
 
 
 def delete_context(args: argparse.Namespace) -> int:
     if args.name == LOCAL:
-        raise ContextError("cannot delete the context local", why="it is the node of this host")
+        raise ContextError("cannot delete the context local", why="the context is built in")
     contexts = Contexts()
     contexts.find(args.name)
     del contexts.known[args.name]
     if contexts.current == args.name:
         contexts.current = LOCAL
     contexts.save()
-    print(f"{args.name} is deleted; {contexts.current} is in use")
+    print(f"deleted context {args.name}; the current context is {contexts.current}")
     return 0

@@ -1,4 +1,4 @@
-"""The contexts of this user: names for clusters, and which of them a command means."""
+"""The user's contexts file, and the choice of a command's context."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ from novacron.record import Record
 from novacron.text import decode
 
 LOCAL = "local"
-"""The node of this host."""
+"""The built-in context for the node on this host."""
 VARIABLE = "NOVACRON_CONTEXT"
 _LOCAL_VARIABLES = (FILE_VARIABLE, "NOVACRON_DATA_DIR", "NOVACRON_SYSTEM__DATA_DIR")
 
 
 class ContextError(ApiError, InvalidError):
-    """A context cannot be used or kept."""
+    """A context cannot be read, used or saved."""
 
     code = "cli.context"
 
 
 class Context(Record):
-    """How to reach a cluster. Files are named, not copied: a token is rotated in one place."""
+    """A cluster's connection settings. Files are referenced, so a token rotates in one place."""
 
     address: str
     token_file: str
     ca_file: str = ""
-    """Empty: the authorities of the system."""
+    """Empty: the system's CAs."""
     proxy: str = ""
-    """A proxy's URL, which may hold a password; ``env`` for that of the variables; empty for none."""
+    """A proxy URL, which may contain a password; ``env`` to use the environment; or empty."""
 
 
 class Contexts:
-    """The file of contexts. Raises ContextError where it cannot be read."""
+    """The user's contexts file. Raises ContextError if it is unreadable."""
 
     def __init__(self) -> None:
         self.path = Path(user_directory(), "novacron", "contexts.json")
@@ -68,16 +68,16 @@ class Contexts:
                 f"cannot read the contexts in {self.path}",
                 why=str(exc)
                 if isinstance(exc, OSError | ValueError)
-                else "each needs a name, an address and a token_file",
+                else "each context needs a name, an address and a token_file",
                 remedy="correct or remove the file; --context local works without it",
             ) from exc
 
     def find(self, name: str) -> Context:
         if name not in self.known:
             raise ContextError(
-                f"there is no context {name}",
-                why=f"known are {', '.join([LOCAL, *self.known])}",
-                remedy="make it with `novacron context add`",
+                f"context {name} not found",
+                why=f"available contexts: {', '.join([LOCAL, *self.known])}",
+                remedy="create it with `novacron context add`",
             )
         return self.known[name]
 
@@ -91,12 +91,12 @@ class Contexts:
             raise ContextError(
                 f"cannot save the contexts in {self.path}",
                 why=exc.strerror or str(exc),
-                remedy="set XDG_CONFIG_HOME to a directory that you may write to",
+                remedy="set XDG_CONFIG_HOME to a writable directory",
             ) from exc
 
 
 def chosen(args: argparse.Namespace) -> str:
-    """The context that a command means: options go before variables, variables before the file."""
+    """Return the name of a command's context: from options, else variables, else the file."""
     if named := getattr(args, "context", None):
         return str(named)
     directory = any(one.key == "system.data_dir" for one in overrides_from(args))
@@ -106,24 +106,27 @@ def chosen(args: argparse.Namespace) -> str:
 
 
 def unless_named() -> str:
-    """The context of a command whose options name no node."""
+    """Return the name of the context to use when no option selects a node."""
     if named := os.environ.get(VARIABLE):
         return named
     return LOCAL if any(map(os.environ.get, _LOCAL_VARIABLES)) else Contexts().current
 
 
 def check_local(args: argparse.Namespace) -> None:
-    """Keep a command that works on this host's files from being taken for one about a context.
+    """Reject ``--context`` for a host-only command; warn if a remote context is current.
 
-    Raises ContextError: it was given one.
+    Raises ContextError.
     """
     if (getattr(args, "context", None) or LOCAL) != LOCAL:
         raise ContextError(
-            f"cannot do this in the context {args.context}",
-            why="the command works on the files of this host",
-            remedy="run it on that node"
+            f"cannot run this command in context {args.context}",
+            why="the command works on local files only",
+            remedy="run the command on that node"
             + (", or add --cluster" if hasattr(args, "cluster") else ""),
         )
     with suppress(ContextError):
         if (name := chosen(args)) != LOCAL:
-            print(f"novacron: this concerns this host, not the context {name}", file=sys.stderr)
+            print(
+                f"novacron: this command applies to the local host, not to context {name}",
+                file=sys.stderr,
+            )

@@ -1,4 +1,4 @@
-"""``novacron join``: let another node's authority issue this node's certificate."""
+"""``novacron join``: obtain this node's certificate from another node's CA."""
 
 from __future__ import annotations
 
@@ -23,66 +23,60 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MOST_TOKEN_BYTES = 16384
-"""Of a file or a paste that is searched for a token."""
+"""How much of a file or of pasted input is searched for a token."""
 
 
 def register(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "join",
-        help="join the cluster of another node, with a token made there",
-        description="Have the authority of another node issue this node's certificate, so that the\n"
-        "nodes of its cluster trust this one. Run it while this node does not run, best before its\n"
-        "first boot. The node's key is made here and stays here. Nothing is sent before the other\n"
-        "side has proven to be the authority that the token was made by. Cut short anywhere, run\n"
-        "the same command again.",
+        help="Get a node certificate from a cluster's CA",
+        description="Request a certificate from another node's CA, so that its cluster trusts this node. Run this\nwhile the node is stopped, ideally before its first boot. The private key is generated locally\nand never leaves the host. Nothing is sent until the server proves that it is the CA that\nissued the token. If interrupted, run the same command again.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
                 (
                     "novacron join 192.0.2.10 --token-file join.token",
-                    "the node where `novacron token create --role node` was run",
+                    "join the node where `novacron token create --role node` was run",
                 ),
                 (
                     "novacron join a.example:7400 --token ncj_… --names b.example,192.0.2.11",
-                    "with names for the certificate beyond those of the configuration",
+                    "add host names and addresses to the certificate",
                 ),
             ],
             files={
                 "DATA_DIR/pki/node.pem": "the node's key and its new certificate",
-                "DATA_DIR/pki/joined.json": "which authority, since when",
-                "DATA_DIR/quarantine/": "what the node had before, if it had",
+                "DATA_DIR/pki/joined.json": "the CA that was joined, and when",
+                "DATA_DIR/quarantine/": "the node's previous CA and certificate, if any",
             },
-            exit_codes={"0": "joined", "1": "not joined; the message says why, and what to do"},
+            exit_codes={"0": "joined", "1": "not joined; see the error message"},
         ),
     )
     parser.add_argument(
         "address",
         metavar="HOST[:PORT]",
-        help=f"REST interface of the authority's node (default port {DEFAULT_PORT}), or its https URL",
+        help=f"REST API address of the CA's node (default port {DEFAULT_PORT}), or its https URL",
     )
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument(
         "--token",
         metavar="TOKEN",
-        help="the join token; others on this machine can see it while the command runs",
+        help="join token; visible to other users of this host while the command runs",
     )
     source.add_argument(
-        "--token-file", metavar="FILE", help="file that holds it; - for standard input"
+        "--token-file", metavar="FILE", help="join token file; - for standard input"
     )
     parser.add_argument(
         "--names",
         metavar="NAME,…",
         default="",
-        help="host names and addresses that the certificate is to be valid for, besides those that "
-        "the configuration tells",
+        help="host names and addresses to add to the certificate, besides the configured ones",
     )
     parser.add_argument(
         "--force",
         action="store_true",
-        help="also where this node's own authority has issued certificates to others, or where it "
-        "has joined another cluster",
+        help="join even if this node's own CA has issued certificates to other nodes, or the node has joined another cluster",
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON document")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
     add_configuration_options(parser)
     parser.set_defaults(run=run)
 
@@ -100,7 +94,7 @@ def run(args: argparse.Namespace) -> int:
     settings = load_beside_node(args).settings
     data = data_directory_for(settings)
     url = _url(args.address)
-    # https://HOST has always meant the node's own port here, so that goes before the scheme's.
+    # For compatibility, https://HOST tries the node's default port before the scheme's.
     ports = [url.port or DEFAULT_PORT]
     if url.scheme and not url.port:
         ports.append(urls.DEFAULT_PORTS["https"])
@@ -117,32 +111,33 @@ def run(args: argparse.Namespace) -> int:
         found = outcome._asdict()
         print(as_json({**found, "not_after": documents.to_text(outcome.not_after)}))
         return 0
-    print(f"Node {outcome.node_id} has joined the authority {outcome.authority}.")
+    print(f"Node {outcome.node_id} joined the CA {outcome.authority}.")
     print(
-        f"Its certificate {outcome.serial} is valid until {documents.to_text(outcome.not_after)} for "
-        f"{', '.join(outcome.names)}; the node renews it by itself while it runs."
+        f"Certificate {outcome.serial} is valid until {documents.to_text(outcome.not_after)} for "
+        f"{', '.join(outcome.names)}; the node renews it automatically while running."
     )
     if outcome.set_aside:
-        print("The authority it had of its own lies in quarantine/ in the data directory now.")
+        print("The node's previous CA was moved to quarantine/ in the data directory.")
     for note in notes_of(outcome):
         print(note)
     if outcome.peer and outcome.peer not in settings.network.seeds:
-        print("Next, have it meet the others:")
+        print("Next, add a seed to the configuration:")
         print(f"  network.seeds: [{outcome.peer}]")
     options = "" if installation.is_service_directory(data.root) else same_configuration(args)
-    print(f"Start it with: {installation.start_command(data.root)}{options}")
+    print(f"Start the node with: {installation.start_command(data.root)}{options}")
     return 0
 
 
 def notes_of(outcome: Outcome) -> list[str]:
-    """What the operator should look after."""
+    """Return the warnings to show after a join."""
     notes = [cell(note) for note in outcome.notes]
     if outcome.left_out:
-        notes.append(f"Left out, since another node has them: {', '.join(outcome.left_out)}.")
+        notes.append(
+            f"Names omitted because another node uses them: {', '.join(outcome.left_out)}."
+        )
     if outcome.clocks_apart is not None:
         notes.append(
-            f"The clocks of the two machines are {abs(outcome.clocks_apart):.0f} s apart: "
-            "set both (timedatectl set-ntp true)."
+            f"The clocks of the two hosts differ by {abs(outcome.clocks_apart):.0f} s: synchronize both (timedatectl set-ntp true)."
         )
     return notes
 
@@ -161,15 +156,15 @@ def _url(text: str) -> urls.Url:
     url = parse_address(f"[{text.strip()}]" if is_bare else text)
     if url.scheme == "http":
         raise ArgumentError(
-            f"cannot join by way of {text}",
-            why="a node joins over TLS alone",
-            remedy="write HOST:PORT",
+            f"cannot join through {text}",
+            why="joining requires TLS",
+            remedy="give the address as HOST:PORT",
         )
     return url
 
 
 def read_token(path: str, parse: Callable[[str], T]) -> T:
-    """The token in the file *path*, or on standard input for ``-``."""
+    """Read and parse a join token from the file *path*, or from standard input for ``-``."""
     try:
         if path == "-":
             return _read_pasted(parse)
@@ -179,16 +174,16 @@ def read_token(path: str, parse: Callable[[str], T]) -> T:
         raise ArgumentError(
             f"cannot read the join token from {path}",
             why=exc.strerror or type(exc).__name__,
-            remedy="name the file that holds the token, or - to paste it",
+            remedy="give the path of the token file, or - to paste the token",
         ) from exc
     return parse(_as_text(data))
 
 
 def _read_pasted(parse: Callable[[str], T]) -> T:
-    """Read until the token is whole: it may be wrapped, and a terminal sends no end of file."""
+    """Read standard input until it holds a complete token, which may span lines."""
     typed = sys.stdin.isatty()
     if typed:
-        print("Paste the token and press Enter (an empty line gives up):", file=sys.stderr)
+        print("Paste the token and press Enter (an empty line cancels):", file=sys.stderr)
     data = b""
     while line := sys.stdin.buffer.readline(MOST_TOKEN_BYTES - len(data)):
         data += line
@@ -200,5 +195,5 @@ def _read_pasted(parse: Callable[[str], T]) -> T:
 
 
 def _as_text(data: bytes) -> str:
-    """A token is ASCII, and its parser drops all else: so UTF-16 and byte order marks do no harm."""
+    """Decode *data*, dropping non-ASCII bytes, so UTF-16 and byte order marks are harmless."""
     return data.decode("ascii", "ignore")

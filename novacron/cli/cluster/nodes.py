@@ -1,4 +1,4 @@
-"""``novacron nodes``: the nodes of the cluster."""
+"""``novacron nodes``: list the nodes of the cluster."""
 
 from __future__ import annotations
 
@@ -21,19 +21,16 @@ _LEAST = ("address", "id", "version", "mode")
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``nodes``."""
     parser = add_node_action(
         subparsers,
         "nodes",
         show_nodes,
-        "the nodes of the cluster",
-        "Show every node of the cluster that this one knows, this one first: its state, how many of\n"
-        "the others have a session with it, its machines (running and all), and what memory is free for\n"
-        "more. A node that does not answer is unknown, not dead: below the table stands who sees it.",
+        "List the nodes of the cluster",
+        "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it.",
         [
-            ("novacron nodes", "a table, one line a node"),
-            ("novacron nodes --watch", "kept up to date, until Ctrl-C"),
-            ("novacron nodes --json", "with whole ids, labels and processors"),
+            ("novacron nodes", "one line per node"),
+            ("novacron nodes --watch", "refresh until Ctrl-C"),
+            ("novacron nodes --json", "include full ids, labels and vCPUs"),
         ],
     )
     add_asking_options(parser, passed_on=False)
@@ -50,7 +47,7 @@ def _read(get: Callable[[str], Any]) -> Any:
     try:
         return get("cluster/nodes")
     except (NodeLacksError, NodeBusyError):
-        # Its release is older than this command, or it runs without machines.
+        # The node runs an older release, or has VMs disabled.
         return get("nodes")
 
 
@@ -72,7 +69,7 @@ def _row(node: Node) -> list[Any]:
         None if limit is None else size(max(0, limit - node["memory_committed_bytes"])),
         node.get("mode"),
         node.get("version"),
-        # As much of the id as is needed to name the node by it.
+        # A prefix long enough to identify the node.
         str(node["node_id"])[:8],
         node["address"],
     ]
@@ -87,28 +84,27 @@ def _state(node: Node) -> str:
 
 
 def _note(node: Node) -> str:
-    """The note on a node below the table, if it needs one."""
+    """Return the note about *node* to print below the table, or an empty string."""
     name = cell(node["name"])
     notes = [_state_note(node)]
     if taken := node.get("taken_vms"):
         places = ", ".join(f"{cell(vm)} ({cell(to)})" for vm, to in sorted(taken.items()))
-        notes.append(f"of its machines run elsewhere now: {places}")
+        notes.append(f"VMs now running on other nodes: {places}")
     if node.get("in_doubt"):
         notes.append(
-            "too many nodes fell silent at once to start its machines elsewhere; if it is off for good: "
-            f"novacron node remove {name}"
+            f"fail-over is suspended because too many nodes became unreachable at once; if the node is permanently down: novacron node remove {name}"
         )
     return "; ".join(filter(None, notes))
 
 
 def _state_note(node: Node) -> str:
-    """Why it is in its state."""
+    """Explain why *node* is unknown or cordoned; return an empty string otherwise."""
     name = cell(node["name"])
     if node.get("status") == "unknown":
         heard = node["heard_at"]
-        since = f"it last answered {latest(heard)}" if heard else "it never answered this node"
+        since = f"last seen {latest(heard)}" if heard else "never seen by this node"
         if not node["seen_by"]:
-            return f"{name} is unknown: {since}; nobody sees it"
+            return f"{name} is unknown: {since}; no peer sees it"
         text = f"{name} is unknown: {since}; seen by {', '.join(map(cell, node['seen_by']))}"
         if node["not_seen_by"]:
             text += f", not by {', '.join(map(cell, node['not_seen_by']))}"
@@ -116,5 +112,5 @@ def _state_note(node: Node) -> str:
     if node.get("cordoned"):
         reason = f": {cell(node['reason'])}" if node["reason"] else ""
         until = f" until {clock(node['until'])}" if node["until"] else ""
-        return f"{name} takes no new machines{until}{reason}"
+        return f"{name} is cordoned{until}{reason}"
     return ""

@@ -1,4 +1,4 @@
-"""``novacron rebalance``: machines to other nodes, so that none is too full."""
+"""``novacron rebalance``: migrate VMs off overloaded nodes."""
 
 from __future__ import annotations
 
@@ -15,26 +15,23 @@ from novacron.cli.task_progress import Task, Work
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``rebalance``."""
     parser = add_node_action(
         subparsers,
         "rebalance",
         rebalance,
-        "move virtual machines so that no node is too full",
-        "Move virtual machines that run, one after the other, from nodes that are fuller than\n"
-        "orchestration.fill_to says to others, and those apart that are to be. They go on running. First\n"
-        "comes the move that gains most, and none is made that gains less than 5 %.",
+        "Migrate VMs to balance the load",
+        "Live-migrate VMs, one at a time, off nodes that are fuller than orchestration.fill_to, and\nseparate VMs that violate anti-affinity rules. The migration with the highest gain goes first;\nmigrations that gain less than 5 % are skipped.",
         [
-            ("novacron rebalance --dry-run", "what each move would cost and gain"),
-            ("novacron rebalance", "make them"),
-            ("novacron rebalance --even", "after a new node has come: spread all machines"),
+            ("novacron rebalance --dry-run", "show the cost and gain of each migration"),
+            ("novacron rebalance", "run the migrations"),
+            ("novacron rebalance --even", "spread VMs evenly after adding a node"),
         ],
         {"1": "a migration failed, or its outcome is unknown"},
     )
     parser.add_argument(
-        "--even", action="store_true", help="spread machines evenly, also where no node is too full"
+        "--even", action="store_true", help="spread VMs evenly even if no node is overloaded"
     )
-    parser.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
+    parser.add_argument("--dry-run", action="store_true", help="show the plan without migrating")
     add_task_options(parser)
     add_asking_options(parser, passed_on=False)
 
@@ -51,8 +48,8 @@ def rebalance(args: argparse.Namespace) -> int:
 
 def _planned(plan: Mapping[str, Any], even: bool) -> str:
     if not plan["moves"]:
-        hint = "" if even else "; `novacron rebalance --even` spreads machines evenly"
-        return f"no move gains anything{hint}{_refused(plan['refused'])}"
+        hint = "" if even else "; `novacron rebalance --even` spreads VMs evenly"
+        return f"no migration would improve the balance{hint}{_refused(plan['refused'])}"
     rows = [
         [
             move["vm"],
@@ -71,13 +68,13 @@ def _change(move: Mapping[str, Any], node: int) -> str:
 
 
 def _refused(refused: Sequence[str]) -> str:
-    return "".join(f"\nnot moved: {cell(one)}" for one in refused)
+    return "".join(f"\nnot migrated: {cell(one)}" for one in refused)
 
 
 def _done(task: Task) -> str:
     result = task["result"]
-    moves = [f"{cell(move['vm'])} is on {cell(move['to_node'])}" for move in result["moves"]]
-    nothing = "no VM was moved" if result.get("failed") else "there was nothing to move"
-    # Those that failed follow as an error.
+    moves = [f"{cell(move['vm'])} migrated to {cell(move['to_node'])}" for move in result["moves"]]
+    nothing = "no VM was migrated" if result.get("failed") else "nothing to migrate"
+    # Failed migrations are reported as an error afterwards.
     refused = [one for one in result["refused"] if one not in result.get("failed", ())]
     return ("\n".join(moves) or nothing) + _refused(refused)

@@ -28,72 +28,67 @@ if TYPE_CHECKING:
 
 FIRST_SESSION_SECONDS: Final = 20.0
 _ADVERTISED: Final = "network.advertise_address"
-_FAILED: Final = {"1": "it failed; the message says why, and whether anything was changed"}
+_FAILED: Final = {"1": "failed; the error message says whether anything was changed"}
 
 
 def register(actions: Subparsers) -> None:
     parser = add_action(
         actions,
         "init",
-        "make this node the first of a cluster",
-        "Have this node listen for other nodes and for remote clients, and restart its service. The\n"
-        "settings go to cluster-settings.json in the data directory; your configuration wins over\n"
-        "them. VMs keep running, and repeating the command is harmless.",
+        "Create a cluster with this node as first member",
+        "Make this node listen for peers and remote clients, and restart its service. The settings are\nwritten to cluster-settings.json in the data directory; your configuration overrides them.\nVMs keep running, and the command is safe to repeat.",
         [("novacron cluster init --address 192.0.2.10", "on the first host")],
         _FAILED,
     )
-    parser.add_argument("--address", metavar="IP", help="where the other hosts reach this one")
+    parser.add_argument("--address", metavar="IP", help="address to advertise to other hosts")
     parser.set_defaults(run=init)
 
     parser = add_node_action(
         actions,
         "add",
         add,
-        "print the token with which a host joins",
-        "Print a token for `novacron cluster join` on a new host. It holds the node's name, the voters'\n"
-        "addresses and the hash of the CA, and admits one host. Run it on any voter.",
+        "Create a join token for a new node",
+        "Print a single-use token for `novacron cluster join` on a new host. It contains the node's name,\nthe voters' addresses and the CA's hash. Run this on any voter.",
         [
-            ("novacron cluster add node-b", "paste it on node-b"),
+            ("novacron cluster add node-b", "paste the token on node-b"),
             (
                 "novacron cluster add node-b | ssh node-b sudo novacron cluster join --token-file -",
                 "in one step",
             ),
         ],
     )
-    parser.add_argument("name", metavar="NAME", help="what the new node will be called")
+    parser.add_argument("name", metavar="NAME", help="name of the new node")
     parser.add_argument(
-        "--ttl", type=duration, metavar="TIME", help="how long the token is valid (default: 10m)"
+        "--ttl", type=duration, metavar="TIME", help="token lifetime (default: 10m)"
     )
     add_asking_options(parser, passed_on=False)
 
     parser = add_action(
         actions,
         "join",
-        "join a cluster with the token of `cluster add`",
-        "Set this node's name, addresses and seeds, join the cluster and restart the service. VMs keep\n"
-        "running. If the join fails, the node is as it was; repeating the command is harmless. A node\n"
-        "that systemd does not run must be stopped first.",
+        "Join a cluster with a token from `cluster add`",
+        "Set this node's name, addresses and seeds, join the cluster and restart the service. VMs keep\nrunning. A failed join leaves the node unchanged, and the command is safe to repeat. Stop the\nnode first if it is not managed by systemd.",
         [("novacron cluster join --token-file -", "paste the token")],
         _FAILED,
     )
     parser.add_argument(
-        "--token-file", metavar="FILE", required=True, help="holds the token; - for standard input"
+        "--token-file", metavar="FILE", required=True, help="join token file; - for standard input"
     )
     parser.add_argument(
         "--address",
         metavar="IP",
-        help="where the other hosts reach this one (default: its address on the route to them)",
+        help="address to advertise to other hosts (default: the local address of the route to them)",
     )
     parser.add_argument(
         "--force",
         action="store_true",
-        help="also if this node belongs to another cluster, or others have joined it",
+        help="join even if this node belongs to another cluster or other nodes have joined it",
     )
     parser.set_defaults(run=join)
 
 
 class LocalNode:
-    """The node of this host, and the file with its cluster settings."""
+    """The node on this host and its cluster settings file."""
 
     def __init__(self, args: argparse.Namespace) -> None:
         from novacron.cli import systemd_service
@@ -105,14 +100,14 @@ class LocalNode:
         self.is_service = systemd_service.controls(self.directory.root)
 
     def given_address(self) -> str:
-        """The host of ``--address``, of the operator's configuration or of an earlier run."""
+        """Return the host from ``--address``, the configuration or an earlier run, else ""."""
         from novacron.cluster.host_settings import own_address
 
         if self._args.address is not None:
             return own_address(self._args.address)
         if advertised := self.configured.settings.network.advertise_address:
             return host_of(advertised)
-        # The file may be damaged, or from before an address change: then it is written anew.
+        # The file may be corrupt or predate an address change; it is then rewritten.
         with contextlib.suppress(ConfigError):
             return own_address(host_of(load_from(self._args).value(_ADVERTISED) or ""))
         return ""
@@ -128,7 +123,7 @@ class LocalNode:
 
     @contextlib.contextmanager
     def trying(self, values: Mapping[str, Any]) -> Iterator[LoadedConfiguration]:
-        """Store *values* and yield the whole configuration. A failure restores the old file."""
+        """Store *values* and yield the merged configuration; roll the file back on failure."""
         from novacron.durable import make_directory, remove_durably
         from novacron.security.storage import disk_errors, read_file, write_file
 
@@ -147,7 +142,7 @@ class LocalNode:
             raise
 
     def not_in_effect(self, loaded: LoadedConfiguration) -> list[str]:
-        """The cluster's keys that the node does not run with; all, if it does not run."""
+        """Return the cluster settings that are not in effect; all if the node is stopped."""
         running = running_configuration(self.directory) or {}
         return [
             key
@@ -157,19 +152,20 @@ class LocalNode:
         ]
 
     def notes(self, values: Mapping[str, Any], loaded: LoadedConfiguration) -> list[str]:
-        """What the operator has to know or do once *values* are stored."""
+        """Return the warnings and next steps to show after *values* are stored."""
         notes = [
-            f"{loaded.source(key)} sets {key}, which wins over the cluster's {value}."
+            f"{loaded.source(key)} sets {key}, which overrides the cluster's {value}."
             for key, value in values.items()
             if as_plain(loaded.value(key)) != value
         ]
         if is_loopback(host_of(values[_ADVERTISED])):
-            notes.append("The address is loopback: only nodes on this host can reach this one.")
+            notes.append(
+                "The advertised address is loopback: nodes on other hosts cannot reach this node."
+            )
         root, pending = self.directory.root, self.not_in_effect(loaded)
         if pending and self.is_service:
             notes.append(
-                f"The service runs with other values of {', '.join(pending)}: remove them from "
-                "/etc/novacron/environment and the unit's drop-ins, and restart it."
+                f"The service runs with different values of {', '.join(pending)}: remove them from /etc/novacron/environment and the unit's drop-ins, and restart the service."
             )
         elif pending and installation.is_service_directory(root):
             notes.append("Next: sudo systemctl restart novacron")
@@ -188,14 +184,14 @@ def init(args: argparse.Namespace) -> int:
     node = LocalNode(args)
     if node.configured.settings.security.certificate or read_joined(node.directory):
         raise LivedNodeError(
-            "cannot make this node the first of a cluster",
-            why="it has joined one already, or its certificate comes from your own CA",
-            remedy="see `novacron nodes`; `novacron cluster add NAME` admits further hosts",
+            "cannot create a cluster on this node",
+            why="the node has already joined a cluster, or its certificate comes from an external CA",
+            remedy="run `novacron nodes` to list members, or `novacron cluster add NAME` to add a host",
         )
     host = node.given_address()
     if not host:
         raise ArgumentError(
-            "cannot tell where the other hosts reach this one",
+            "cannot determine the address to advertise to other hosts",
             remedy="add --address with one of the addresses that `ip address` lists",
         )
     values = node.choose(host)
@@ -207,9 +203,9 @@ def init(args: argparse.Namespace) -> int:
         undo.pop_all()
     notes = node.notes(values, loaded)
     lines = [
-        f"This node is the first of its cluster, at {values[_ADVERTISED]}.",
+        f"Created a cluster with this node at {values[_ADVERTISED]}.",
         *notes,
-        "For each further host, run: novacron cluster add NAME",
+        "For each additional host, run: novacron cluster add NAME",
     ]
     return report(args, {"settings": values, "notes": notes}, "\n".join(lines))
 
@@ -243,11 +239,11 @@ def join(args: argparse.Namespace) -> int:
     if outcome is None and node.running and not node.is_service:
         service = installation.is_service_directory(node.directory.root)
         raise ArgumentError(
-            "cannot join while this node runs",
+            "cannot join while this node is running",
             why="this command can only restart a systemd service, and only with sudo",
-            remedy="run it with sudo"
+            remedy="run this command with sudo"
             if service
-            else f"run `novacron stop{same_configuration(args)}`, then this command again",
+            else f"run `novacron stop{same_configuration(args)}`, then retry",
         )
     with _interruptible(), contextlib.ExitStack() as undo:
         with node.trying(values) as loaded:
@@ -262,15 +258,14 @@ def join(args: argparse.Namespace) -> int:
         if node.is_service and node.not_in_effect(loaded):
             systemctl("restart")
     finally:
-        # Also if the service does not start: the join has happened.
+        # Even if the service fails to start: the join has succeeded.
         if not args.json:
             name = token.node_name or "This node"
-            print(f"{name} has joined the cluster, at {values[_ADVERTISED]}.", flush=True)
+            print(f"{name} joined the cluster at {values[_ADVERTISED]}.", flush=True)
     notes = [*notes_of(outcome), *node.notes(values, loaded)]
     if not node.not_in_effect(loaded) and not _meets_a_peer(args):
         notes.append(
-            f"It has no session with another node yet: is {', '.join(token.seeds)} open to this "
-            "host? `novacron peers` says why."
+            f"No peer is connected yet: check that {', '.join(token.seeds)} is reachable from this host. See `novacron peers` for details."
         )
     if args.json or notes:
         about = {"node_id": outcome.node_id, "settings": values, "notes": notes}
@@ -291,7 +286,7 @@ def _ask_voters(
 def _meets_a_peer(args: argparse.Namespace) -> bool:
     local = {"context": LOCAL, "address": None, "token_file": None, "ca_file": None}
     deadline = time.monotonic() + FIRST_SESSION_SECONDS
-    # If the node cannot be asked, as without an admin token, there is nothing to warn of.
+    # If the node cannot be queried, e.g. without an admin token, do not warn.
     with contextlib.suppress(NovaCronError):
         client = client_for(argparse.Namespace(**vars(args) | local))
         while not any(row["state"] == "connected" for row in client.get("nodes")["nodes"]):
@@ -302,7 +297,7 @@ def _meets_a_peer(args: argparse.Namespace) -> bool:
 
 
 def _recover_service(node: LocalNode) -> None:
-    """Put the service back as it was, after a failure that is reported already."""
+    """Return the service to its previous state after a failed ``init`` or ``join``."""
     from novacron.cli.output.failure import print_error
     from novacron.cli.systemd_service import ServiceError, systemctl
 

@@ -1,4 +1,4 @@
-"""``novacron cluster``: what the nodes share."""
+"""``novacron cluster``: status and recovery of the cluster state."""
 
 from __future__ import annotations
 
@@ -26,23 +26,21 @@ _VM_FIELDS = ("id", "name", "node", "state", "why", "on_node_loss", "exposed", "
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``cluster`` and its actions."""
     actions = add_group(
         subparsers,
         "cluster",
-        "form a cluster, and look at its shared state",
-        "Form a cluster, and look at the state that its nodes share and at its voters.",
-        [("novacron cluster status", "who votes, and what a lost node would mean now")],
+        "Create, join, inspect or recover a cluster",
+        "Create or join a cluster, and inspect, back up or recover the cluster state.",
+        [("novacron cluster status", "show the voters and the effect of losing a node")],
     )
     add_node_action(
         actions,
         "status",
         status,
-        "who keeps the state, and what a lost node would mean",
-        "Show the mode and its reason, which nodes keep the shared state, which of them leads, what the\n"
-        "loss of a node would mean now, and why the other nodes do not vote.",
+        "Show the quorum and fail-over readiness",
+        "Show the cluster mode and its reason, the voters and the leader, the effect of losing a node,\nand why the other nodes are not voters.",
         [
-            ("novacron cluster status", "at any node"),
+            ("novacron cluster status", "run on any node"),
             ("novacron cluster status --json | jq -r .leader", "for scripts"),
         ],
     )
@@ -50,25 +48,23 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "recover",
         recover,
-        "go on with the last copy of the state",
-        "Have this node go on alone with what it has of the shared state, where most of the nodes that\n"
-        "kept it are lost for good. Changes of the last moment before the loss may be missing. Nodes\n"
-        "that come back get a new copy.",
+        "Recover the cluster state after losing the quorum",
+        "Continue with this node as the only voter, using its copy of the cluster state, after most\nvoters are permanently lost. The last changes before the loss may be missing. Nodes that\nreturn receive a new copy.",
         [
-            ("novacron cluster recover --others-stay-off", "on the node that is left"),
+            ("novacron cluster recover --others-stay-off", "on the surviving node"),
             ("novacron cluster recover --start-over --others-stay-off", "if no node has the state"),
         ],
-        {"1": "it is not needed, or would put the state at risk; nothing was changed"},
+        {"1": "recovery is unnecessary or unsafe; nothing was changed"},
     )
     parser.add_argument(
         "--others-stay-off",
         action="store_true",
-        help="your word that none of the lost nodes runs on, cut off from here",
+        help="confirm that the lost nodes are powered off, not just partitioned",
     )
     parser.add_argument(
         "--start-over",
         action="store_true",
-        help="no node has the state any more: begin a new one with this node's copy of the records",
+        help="create a new cluster state from this node's copy of the records, if no node has the state",
     )
     backup.add_actions(actions)
     add_shared_options(actions)
@@ -78,7 +74,7 @@ def register(subparsers: Subparsers) -> None:
 def recover(args: argparse.Namespace) -> int:
     body = {"others_stay_off": args.others_stay_off}
     if args.start_over:
-        # Older nodes refuse the field.
+        # Older nodes reject this field.
         body["start_over"] = True
     answer = client_for(args).post("cluster/recover", body)
     print(as_json(answer) if args.json else _shown(answer))
@@ -88,7 +84,7 @@ def recover(args: argparse.Namespace) -> int:
 def status(args: argparse.Namespace) -> int:
     client = client_for(args)
     answer = client.get("cluster")
-    # The state is shown all the same to a caller who may not read machines, or where that fails.
+    # Show the status even if listing VMs is denied or fails.
     with contextlib.suppress(NodeBusyError, NodeDeniedError, NodeLacksError, NodeRefusedError):
         listed = client.get("cluster/vms")
         answer["vms"] = [
@@ -104,7 +100,7 @@ def status(args: argparse.Namespace) -> int:
 def _shown(answer: Mapping[str, Any]) -> str:
     lines = [f"{cell(answer.get('mode'))}: {cell(answer.get('why'))}"]
     if answer.get("mode") == "gossip":
-        lines.append("This node takes over no machine: one comes here only by a migration.")
+        lines.append("No VM fails over to this node; VMs arrive only by migration.")
     if answer.get("loss"):
         lines.append(f"If a node is lost: {cell(answer['loss'])}.")
     authority = answer.get("authority") or {}
@@ -140,12 +136,12 @@ def _shown(answer: Mapping[str, Any]) -> str:
 def _loss(node: Mapping[str, Any]) -> str:
     waiting = [cell(vm["name"]) for vm in node["vms"] if not vm["restarts_on"]]
     count = len(node["vms"])
-    text = f"Without {cell(node['name'])}: {count - len(waiting)} of {count} VMs with fail-over restart"
-    return f"{text}; not {', '.join(waiting)}." if waiting else f"{text}."
+    text = f"If {cell(node['name'])} fails: {count - len(waiting)} of {count} fail-over VMs restart"
+    return f"{text}; cannot restart {', '.join(waiting)}." if waiting else f"{text}."
 
 
 def _survivors(vms: list[Mapping[str, Any]], forecast: list[Mapping[str, Any]]) -> list[str]:
-    """What the loss of its node would mean to each of the machines that are to outlive it."""
+    """Format what would happen to each fail-over or replicated VM if its node failed."""
     rows, notes = [], []
     reasons = {vm["id"]: vm["why"] for node in forecast for vm in node["vms"]}
     for vm in sorted(vms, key=lambda vm: vm["name"].lower()):
@@ -162,4 +158,4 @@ def _survivors(vms: list[Mapping[str, Any]], forecast: list[Mapping[str, Any]]) 
             notes.append(f"{cell(vm['name'])} {waits}: {cell(why)}")
         if replica.get("why"):
             notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(replica['why'])}")
-    return [table(("vm", "node", "without it", "replica", "possible loss"), rows), *notes]
+    return [table(("vm", "node", "on failure", "replica", "data loss"), rows), *notes]

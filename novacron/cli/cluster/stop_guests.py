@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 
 
 def register(actions: Subparsers) -> None:
-    """Add the action to ``node``."""
+    """Add the ``node stop-guests`` subcommand."""
     add_action(
         actions,
         "stop-guests",
-        "shut down all guests before the host powers off",
+        "Shut down all guests before the host powers off",
         "Shut down the guests of this host, in parallel and in reverse order of --after. The node must be\n"
         "stopped. A guest that is still running after orchestration.shutdown_timeout is powered off. When\n"
-        "the node starts again, --autostart decides as after a reboot. Under systemd,\n"
+        "the node starts again, --autostart applies as after a reboot. Under systemd,\n"
         "novacron-guests.service runs this at every shutdown.",
         [("novacron node stop-guests", "in a shutdown script, after `novacron stop`")],
         {"1": "a guest did not shut down cleanly, or the node is running"},
@@ -42,7 +42,7 @@ def stop_guests(args: argparse.Namespace) -> int:
         outcomes.append(outcome)
         if not args.json:
             why = f": {cell(outcome.why)}" if outcome.why else ""
-            # At once, for the journal: systemd may end this command before the last guest is down.
+            # Flush for the journal: systemd may kill this command before the last guest is down.
             print(f"{cell(outcome.name)} {outcome.result.replace('_', ' ')}{why}", flush=True)
 
     with contextlib.ExitStack() as held:
@@ -52,10 +52,10 @@ def stop_guests(args: argparse.Namespace) -> int:
             raise DataDirectoryBusyError(
                 "cannot shut down the guests",
                 why="the node is running",
-                remedy="stop it first (novacron stop), or shut down single VMs with `novacron vm stop`",
+                remedy="stop the node first (novacron stop), or stop individual VMs with `novacron vm stop`",
             ) from exc
         except DataDirectoryUnusableError:
-            # A full or read-only disk runs no node either, and the guests still need their shutdown.
+            # No node can run on a full or read-only disk, and the guests still need shutting down.
             pass
         settings = node.settings
         trio.run(shut_down_guests, settings.vm, settings.orchestration, node.directory, report)

@@ -45,7 +45,7 @@ PENDING = 3
 
 
 class DatabaseAdvance(Advance):
-    """A :class:`~novacron.database.copies.tables.Report` on standard error; use it in ``with``."""
+    """A context manager that shows the progress of a database operation on standard error."""
 
     def __call__(self, step: str, rows: int = 0, total: int = 0, size_: int = 0) -> None:
         parts = [step]
@@ -57,7 +57,7 @@ class DatabaseAdvance(Advance):
 
 
 def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
-    """For *engine*, by default the configured one."""
+    """Return the maintenance operations for *engine*, by default the configured one."""
     kind: type[Operations] = SqliteOperations
     if (engine or node.settings.database.engine) == "postgresql":
         from novacron.database.copies.postgresql import PostgresqlOperations
@@ -69,12 +69,11 @@ def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
 
 
 def authorities_of(node: StoredNode) -> tuple[str, ...]:
-    """The names of the node's cluster: the hash of its first authority's key, then of those
-    that it trusts and of those it trusted before.
+    """Return the CA key hashes that identify the cluster: first, trusted, then former CAs.
 
     Raises:
-      CertificateError: there is none, or it cannot be read.
-      RootsError: the list of them is damaged.
+      CertificateError: The CA certificate is missing or unreadable.
+      RootsError: The trust bundle is corrupt.
     """
     from novacron.cli.security.certificate import read
     from novacron.security.pki import inspection, trust_bundle
@@ -107,7 +106,7 @@ def _print_status(found: dict[str, Any]) -> None:
     shown = {name.replace("_", " "): value for name, value in found.items() if value is not None}
     if found["size"] is not None:
         shown["size"] = size(found["size"])
-    shown["pending"] = ", ".join(found["pending"]) or "nothing"
+    shown["pending"] = ", ".join(found["pending"]) or "none"
     print(pairs(shown))
     if tables:
         print()
@@ -117,7 +116,7 @@ def _print_status(found: dict[str, Any]) -> None:
         rows = [[row["made"], size(row["size"]), row["file"]] for row in backups]
         print(table(("backup", "size", "file"), rows))
     else:
-        print("There are no backups beside it.")
+        print("No backups found.")
 
 
 def migrate_schema(args: argparse.Namespace) -> int:
@@ -129,10 +128,10 @@ def migrate_schema(args: argparse.Namespace) -> int:
         if args.json:
             print(as_json({"pending": pending, "migrated": False}))
         elif pending:
-            print("These would be run, in one transaction:")
+            print("Pending schema migrations (run in one transaction):")
             print("\n".join(f"  {step}" for step in pending))
         else:
-            print("The schema is the newest.")
+            print("The schema is up to date.")
         return PENDING if pending else 0
     node.record("database.migrate", target.place, steps=pending)
     with DatabaseAdvance(silent=args.json) as report:
@@ -143,7 +142,7 @@ def migrate_schema(args: argparse.Namespace) -> int:
         return 0
     print(f"Migrated from version {done.before or 'none'} to {done.after}.")
     if done.backup is not None:
-        print(f"As it was before: {done.backup}")
+        print(f"Backup from before the migration: {done.backup}")
     return 0
 
 
@@ -168,7 +167,7 @@ def _print_findings(place: str, done: Verification, *, as_document: bool) -> Non
     for note in done.notes:
         print(f"Note: {cell(note)}.")
     count = "1 finding." if len(found) == 1 else f"{len(found)} findings."
-    print(f"{place}: " + (count if found else "nothing is wrong."))
+    print(f"{place}: " + (count if found else "no problems found."))
 
 
 def _verify_backup(args: argparse.Namespace) -> int:
@@ -180,7 +179,7 @@ def _verify_backup(args: argparse.Namespace) -> int:
             source.verify(report)
             document = _describe_file(source)
     except (BackupInvalidError, DatabaseCorruptError) as error:
-        # Damage is an answer here, not a failure of the command.
+        # Corruption is a finding here, not a failure of the command.
         finding = Finding(error.why or error.what, error.remedy)
         _print_findings(args.backup, Verification([finding], []), as_document=args.json)
         return 1
@@ -191,7 +190,7 @@ def _verify_backup(args: argparse.Namespace) -> int:
         print(pairs(document))
         print()
         print(table(("table", "rows"), [[row["table"], row["rows"]] for row in rows]))
-        print("\nNothing is wrong with it.")
+        print("\nNo problems found.")
     return 0
 
 
@@ -223,7 +222,7 @@ def back_up(args: argparse.Namespace) -> int:
     else:
         rows = made.header.rows
         print(f"{made.path}: {rows} rows, {size(made.size)}, in {took:.1f} s.")
-        print(f"SHA-256 at its end: {made.sha256}")
+        print(f"SHA-256 (stored in the trailer): {made.sha256}")
     return 0
 
 
@@ -243,13 +242,13 @@ def copy_database(args: argparse.Namespace) -> int:
         raise ArgumentError(
             f"cannot copy from {args.source}",
             why="only a SQLite file can be copied",
-            remedy="write sqlite:PATH; from PostgreSQL take a backup and restore that",
+            remedy="use sqlite:PATH; for PostgreSQL, create a backup and restore it",
         )
     node = StoredNode(args, change=True)
     target = operations_of(node, args.to)
     own = Path(node.settings.database.path or node.directory.database / "novacron.db")
     path = Path(name) if name else own
-    # What a node writes after the copy began would stay behind.
+    # Writes by a running node after the copy starts would be lost.
     with rights.reading(path):
         found = path.stat() if path.exists() else None
     mine = found is not None and own.exists() and os.path.samestat(found, own.stat())
@@ -267,7 +266,7 @@ def _replace(
     target: Operations,
     source: BackupFile | SqliteSnapshot,
 ) -> int:
-    """Check *source*, say what it replaces in *target*, ask, and do it."""
+    """Verify *source*, ask for confirmation, and restore it over *target*."""
 
     check_revision(source)
     if not args.adopt:
@@ -302,19 +301,21 @@ def _confirm(args: argparse.Namespace, target: Operations, there: Occupant, *, y
     if args.action == "copy":
         raise DatabaseNotEmptyError(
             f"{target.place} is not empty",
-            why=f"it holds {words}",
-            remedy="name an empty database, or add --force if that is to be replaced",
+            why=f"the database holds {words}",
+            remedy="choose an empty database, or add --force to replace this one",
             key="database.postgresql.name",
         )
     if sys.stdin.isatty() and not args.json:
         print("Replace it? [y/N] ", end="", file=sys.stderr, flush=True)
         if sys.stdin.readline().strip().lower() in ("y", "yes"):
             return
-        raise DatabaseNotEmptyError(f"{target.place} was left as it is", why="you did not say yes")
+        raise DatabaseNotEmptyError(
+            f"{target.place} was not replaced", why="cancelled at the prompt"
+        )
     raise DatabaseNotEmptyError(
-        f"{target.place} was left as it is",
-        why=f"it is there already ({words}), and there is nobody to ask",
-        remedy="add --yes if it is to be replaced",
+        f"{target.place} was not replaced",
+        why=f"the database already exists ({words}), and no confirmation prompt is possible",
+        remedy="add --yes to replace it",
     )
 
 
@@ -324,9 +325,9 @@ def _words(there: Occupant) -> str:
     if there.revision is not None:
         parts.append(f"schema version {there.revision}")
     if there.owner is not None:
-        parts.append(f"of {there.owner}")
+        parts.append(f"owned by {there.owner}")
     if there.fault:
-        parts.append(f"damaged ({cell(there.fault)})")
+        parts.append(f"corrupt ({cell(there.fault)})")
     return ", ".join(parts)
 
 
@@ -352,16 +353,16 @@ def _say_restored(
     if args.action == "copy":
         columns = ("table", "rows", "checksum")
         print(table(columns, [[one.table, one.rows, one.checksum] for one in done.tables]))
-        print("\nCounts and checksums are the same on both sides.")
-    print(f"{target.place} holds {rows} rows of {source.place}, read back and compared.")
+        print("\nRow counts and checksums match.")
+    print(f"Wrote and verified {rows} rows from {source.place} in {target.place}.")
     if source.revision != done.revision:
-        print(f"It was migrated from version {source.revision} to {done.revision}.")
+        print(f"The schema was migrated from version {source.revision} to {done.revision}.")
     if done.kept is not None:
-        print(f"What was there before: {done.kept}")
+        print(f"Previous database: {done.kept}")
 
 
 def _describe_file(source: Snapshot) -> dict[str, Any]:
-    """The document about a backup that was verified."""
+    """Return the JSON description of a verified backup."""
 
     document: dict[str, Any] = {"file": source.place}
     if isinstance(source, BackupFile):
