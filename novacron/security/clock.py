@@ -1,8 +1,8 @@
-"""Notices a clock that jumps: across boots by the newest time seen, and while the node runs.
+"""Detection of clock jumps, both across boots and at run time.
 
-A dead battery or a wrong virtual clock puts a host into the past, where certificates are not valid
-yet and tokens never expire. Nothing on the machine tells the right time before the network is up,
-but what was seen before is a lower bound.
+A dead RTC battery or a wrong virtual clock puts a host in the past, where certificates are not yet
+valid and tokens do not expire. The correct time is unknown before the network is up, but the latest
+time seen is a lower bound.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from novacron.data_directory import DataDirectory
 from novacron.security.storage import read_document, write_document
 
 MIN_STEP_SECONDS = 30.0
-"""Less, between two readings, is a time service at its work."""
+"""Smaller steps are treated as normal NTP adjustment."""
 
 
 class ClockRecord:
-    """``secrets/clock.json``. All methods but :meth:`behind` block on the disk."""
+    """The latest time seen, in ``secrets/clock.json``. Only :meth:`seconds_behind` avoids I/O."""
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         self.path = directory.secrets / "clock.json"
@@ -29,32 +29,25 @@ class ClockRecord:
         """Seconds since the epoch; 0 before anything was seen."""
 
     def load(self) -> str | None:
-        """Read what earlier boots have seen; returns a warning if the file was unusable.
+        """Load the latest time seen by earlier boots; return a warning if the file is corrupt.
 
         Raises:
-          StorageFailedError: it cannot be read.
+          StorageFailedError: The file cannot be read.
         """
         try:
             if (body := read_document(self.path)) is not None:
                 self.newest = max(self.newest, documents.from_text(body["newest"]))
         except (ValueError, KeyError, OverflowError):
             where = self._directory.quarantine(self.path)
-            return (
-                f"The record of the newest time seen was damaged and lies in {where} now; "
-                "a clock that was set back before this boot goes unnoticed."
-            )
+            return f"The clock record was corrupt and has been moved to {where}; a clock set back before this boot cannot be detected."
         return None
 
     def behind(self) -> float:
-        """Seconds by which the clock is behind the newest time seen; negative when it is not."""
+        """Return how far the clock is behind the latest time seen; negative if it is ahead."""
         return self.newest - self._now()
 
     def advance(self) -> None:
-        """Keep the present time if it is the newest.
-
-        Raises:
-          StorageFailedError: it cannot be kept.
-        """
+        """Save the current time if it is the latest seen. Raises StorageFailedError."""
         now = self._now()
         if now > self.newest:
             write_document(self.path, {"version": 1, "newest": documents.to_text(now)})
@@ -62,14 +55,14 @@ class ClockRecord:
 
 
 class ClockSteps:
-    """Compares the clock with CLOCK_BOOTTIME, which nobody sets and which counts a suspend."""
+    """Detects wall clock steps against CLOCK_BOOTTIME, which cannot be set and counts suspend."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._offset = self._read_offset()
 
     def take(self) -> float:
-        """Seconds by which the clock has jumped since the last call, negative if back; 0: it has not."""
+        """Return the clock step since the last call in seconds: negative if back, 0 if none."""
         before, self._offset = self._offset, self._read_offset()
         step = self._offset - before
         return step if abs(step) >= MIN_STEP_SECONDS else 0.0

@@ -1,11 +1,10 @@
 """The security component: keys, certificates, tokens and the audit log of one node.
 
-A boot that finds everything in order reads seven small files in one worker thread, imports no
-cryptography, writes nothing and waits for no disk; what it has to write (that it booted, that time
-went on) is written in the background. The first boot makes what is missing in an order in which
-each file needs only those before it: master key, keyring, authority, certificate, token file,
-tokens. Cut short anywhere, the next boot goes on. None of it is undone when that boot fails:
-removing a master key because a port was taken would be the greater harm.
+A normal boot reads seven small files in one worker thread, imports no cryptography and writes
+nothing; the boot record and clock record are written in the background. The first boot creates what
+is missing in dependency order: master key, keyring, CA, certificate, token file, tokens. If
+interrupted, the next boot resumes. None of it is rolled back when a boot fails: deleting a master
+key because a port was in use would do more harm.
 """
 
 from __future__ import annotations
@@ -54,25 +53,23 @@ if TYPE_CHECKING:
     from novacron.security.pki.join_tokens import JoinTokens
 
 UPKEEP_INTERVAL = 3600.0
-"""Seconds between looks at what has to be renewed. Windows are days wide; an hour keeps the record
-of the clock fresh enough."""
+"""Renewal windows span days, and an hour keeps the clock record fresh enough."""
 FILES_INTERVAL = 60.0
-"""Seconds between looks at whether somebody else replaced the certificate: one ``stat``."""
+"""How often to ``stat`` the certificate to detect an external replacement."""
 STEP_REPORT_SECONDS = 3600.0
 """How long status, health and metrics show a step of the clock."""
 
 _ABANDONED = 3600.0
-"""Seconds after which a temporary file has no writer any more."""
 
 _LOG = logging.getLogger("novacron.security")
 _CLOCK_STEP = Gauge(
     "novacron_clock_step_seconds",
-    "The latest jump of the host's clock within an hour, negative if back; 0 for none.",
+    "Latest host clock step within the past hour; negative if backwards, 0 if none.",
 )
 
 
 class Security(ObservableComponent, ReloadableComponent):
-    """Secrets, encryption, authentication, authorisation."""
+    """The component for secrets, encryption, authentication and authorization."""
 
     name: ClassVar[str] = "security"
     phase: ClassVar[Phase] = Phase.CORE
@@ -85,7 +82,7 @@ class Security(ObservableComponent, ReloadableComponent):
             "security.pkcs11_timeout",
         }
     )
-    # The certificate is read together with its key and its authorities.
+    # The certificate is read together with its key and CA bundle.
     file_keys: ClassVar[Sequence[str]] = ("security.master_key", "security.certificate")
 
     def __init__(
@@ -116,7 +113,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self._step_reported_until = 0.0
         self._warned: set[str] = set()
         self._standing: dict[str, str] = {}
-        """Warnings that end with their cause, by subject."""
+        """Warnings that are withdrawn once their cause is resolved, by subject."""
         self._set_back_warning = ""
         self._audit_warning = ""
         self._was_invalid = False
@@ -130,19 +127,20 @@ class Security(ObservableComponent, ReloadableComponent):
         self._busy = trio.Lock()
 
     def preflight(self) -> None:
-        """Raises as :meth:`initialize`, about keys and certificates."""
-        # Not in a hardware module: a wrong PIN would count against its token.
+        """Check keys and certificates without changing them; raises like :meth:`initialize`."""
+        # Skip an HSM: a wrong PIN would count towards the token's lockout.
         if not self.master_key_in_hsm:
             self.keyring.check()
         self.certificates.check(self._identity.foreseen() or "")
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Open everything.
+        """Open the keyring, certificates, tokens and audit log, and start maintenance.
 
         Raises:
-          SecretReferenceError, KeyringError, KeyModuleError, KeyModuleAwayError: keys.
-          CertificateError, ClockSetBackError: certificates.
-          StorageFailedError: the disk refuses.
+          SecretReferenceError, KeyringError, KeyModuleError, KeyModuleUnavailableError: Unusable
+          keys.
+          CertificateError, ClockSetBackError: Unusable certificates.
+          StorageFailedError: A disk error occurred.
         """
         node_id = str(self._identity.node_id)
         made, warnings = await trio.to_thread.run_sync(self._open, node_id)
@@ -154,7 +152,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self._opened = True
         if made:
             _LOG.info(
-                "Made the keys, certificates and first token of this node; the token is in %s.",
+                "created the node's keys, certificates and admin token; the token is in %s",
                 self.tokens.admin_path,
             )
         self._boot_recorded = trio.Event()
@@ -164,7 +162,7 @@ class Security(ObservableComponent, ReloadableComponent):
 
     @cached_property
     def join_tokens(self) -> JoinTokens:
-        from novacron.security.pki.join_tokens import JoinTokens  # a boot needs none of it
+        from novacron.security.pki.join_tokens import JoinTokens  # not needed during boot
 
         return JoinTokens(self._directory, now=self.now)
 
@@ -173,7 +171,7 @@ class Security(ObservableComponent, ReloadableComponent):
         return self._settings.master_key.startswith("pkcs11:")
 
     def issuer(self) -> Issuer:
-        """The issuer of other nodes' certificates. The first call imports X.509: use a thread."""
+        """Return the issuer of node certificates. Call in a thread: the first call imports X.509."""
         from novacron.security.pki.issuer import Issuer
 
         return Issuer(
@@ -187,7 +185,7 @@ class Security(ObservableComponent, ReloadableComponent):
         )
 
     def _open(self, node_id: str) -> tuple[bool, list[str]]:
-        """All disk work of a boot in one hop to a thread."""
+        """Do all the disk I/O of a boot, in a single worker thread call."""
         first = documents.stamp(self.keyring.path) is None
         with _x509_imported_meanwhile() if first else contextlib.nullcontext():
             return self._open_files(node_id)
@@ -203,7 +201,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self.keyring.open()
         rotated = self.keyring.rotate_if_due()
         if rotated is not None:
-            _LOG.info("Made a new data key.", extra={"key_id": rotated})
+            _LOG.info("created a new data key", extra={"key_id": rotated})
         try:
             warnings += self.certificates.open(node_id)
         except ClockSetBackError as exc:
@@ -211,19 +209,14 @@ class Security(ObservableComponent, ReloadableComponent):
                 raise
             raise ClockSetBackError(
                 "the clock was set back",
-                why=f"it is {_duration(behind)} behind the newest time this node has seen, and "
-                f"certificates are not valid yet ({exc.why})",
+                why=f"the clock is {_duration(behind)} behind the latest time this node has seen, and certificates are not yet valid ({exc.why})",
                 remedy="set the clock (timedatectl set-ntp true) and start the node again; see the "
                 "runbook clock-set-back",
                 key="security.clock_tolerance",
             ) from exc
         self._set_back_warning = ""
         if behind > self._settings.clock_tolerance:
-            self._set_back_warning = (
-                f"The clock was set back: it is {_duration(behind)} behind the newest time this "
-                "node has seen. Tokens and certificates live longer than they should until it is "
-                "right; set it with timedatectl, and see the runbook clock-set-back."
-            )
+            self._set_back_warning = f"The clock was set back: it is {_duration(behind)} behind the latest time this node has seen. Tokens and certificates expire late until it is corrected; set it with timedatectl, and see the runbook clock-set-back."
             warnings.append(self._set_back_warning)
         made, more = self.tokens.open_blocking()
         warnings += more
@@ -237,9 +230,9 @@ class Security(ObservableComponent, ReloadableComponent):
             await self.record("node.start", "node", boot_id=boot_id, first=made, warnings=warnings)
             await trio.to_thread.run_sync(self.clock.advance)
         except (AuditUnavailableError, StorageFailedError) as exc:
-            # Serving goes on: health says it, and changing calls are refused by the log itself.
+            # Keep serving: health reports the failure, and the audit log itself refuses changes.
             self._upkeep_failure = str(exc)
-            _LOG.error("Cannot keep a record of this boot.", extra={"why": str(exc)})
+            _LOG.error("cannot record the node start", extra={"why": str(exc)})
         finally:
             self._boot_recorded.set()
 
@@ -256,10 +249,10 @@ class Security(ObservableComponent, ReloadableComponent):
                 if self.audit.failure:
                     async with self._busy:
                         await self.audit.retry()
-                with contextlib.suppress(AuditUnavailableError):  # health says it
+                with contextlib.suppress(AuditUnavailableError):  # reported by health
                     await self.audit.flush_denials()
                 present = documents.stamp(path)
-                # After a failure each time: half of what was replaced may have been there.
+                # Always retry after a failure: the files may have been only partly replaced.
                 troubled = self._upkeep_failure or self._was_invalid
                 if troubled or present != seen or trio.current_time() >= self._upkeep_due:
                     self._upkeep_due = trio.current_time() + UPKEEP_INTERVAL
@@ -268,7 +261,7 @@ class Security(ObservableComponent, ReloadableComponent):
                     seen = present
 
     def _check_clock(self) -> None:
-        """Report a step of the clock, and start the upkeep when the certificate turns invalid or valid.
+        """Report clock steps, and trigger maintenance when the certificate's validity changes.
 
         Health checks call it, so it needs no timer of its own.
         """
@@ -293,7 +286,7 @@ class Security(ObservableComponent, ReloadableComponent):
             self._upkeep_wanted.set()
 
     def _invalid_certificate(self) -> str:
-        """Why TLS does not accept this node's certificate now; empty if it does."""
+        """Return why TLS would reject this node's certificate now, or "" if it is valid."""
         material, now = self.certificates.material, self.now()
         if now < material.not_before:
             return (
@@ -309,7 +302,7 @@ class Security(ObservableComponent, ReloadableComponent):
         return ""
 
     async def look_after(self) -> None:
-        """Rotate, renew and record whatever is due. A failure is reported and tried again."""
+        """Rotate keys, renew certificates and prune the audit log as due; log any failure."""
         try:
             rotated = await trio.to_thread.run_sync(self.keyring.rotate_if_due)
             if rotated is not None:
@@ -322,33 +315,35 @@ class Security(ObservableComponent, ReloadableComponent):
             await self._settle()
         except Exception as exc:
             before, self._upkeep_failure = self._upkeep_failure, str(exc) or type(exc).__name__
-            # The refusal of a certificate for its dates names the time, so it differs each time.
+            # A certificate validity error contains the current time, so it differs every time.
             if self._upkeep_failure != before and not (before and self._was_invalid):
                 _LOG.error(
-                    "Cannot renew keys and certificates; it is tried again every minute.",
+                    "cannot renew keys and certificates; retrying every minute",
                     extra={"why": self._upkeep_failure},
                 )
         else:
             self._upkeep_failure = ""
 
     async def reload(self, settings: SecuritySettings) -> None:
-        """Go over to another master key, or reach its module in another way.
+        """Switch to a new master key or new PKCS#11 module settings.
 
-        The keyring stays usable throughout: the node works with the ring key it has, whether the
-        new master key opens it or not.
+        The keyring stays usable throughout, because the node already holds the ring key.
 
         Raises:
-          KeyringError, SecretReferenceError, KeyModuleError, KeyModuleAwayError: the new master key
-            cannot be used; the other one stays until a reload succeeds.
+          KeyringError, SecretReferenceError, KeyModuleError, KeyModuleUnavailableError: The new
+          master key is unusable; the old one stays in use until a reload succeeds.
         """
         if settings != self._settings:
             async with self._busy:
                 await self._take_over(settings)
 
     async def reread(self, key: str) -> FileChange:
-        """Raises as :meth:`reload`, or CertificateError: the new files do not fit together."""
+        """Reload the master key or certificate files named by the config *key*.
+
+        Raises like :meth:`reload`, or CertificateError if the new files do not match.
+        """
         if not self._opened:
-            return FileChange()  # It reads them when it starts.
+            return FileChange()  # The files are read at startup.
         async with self._busy:
             if key != "security.master_key":
                 return FileChange(applied=await self._reread_certificates())
@@ -359,50 +354,50 @@ class Security(ObservableComponent, ReloadableComponent):
             return FileChange(applied=[key])
 
     async def _reread_certificates(self) -> list[str]:
-        """Do now what upkeep would do within a minute. Returns the keys whose files were new."""
+        """Reload the certificate files now; return the config keys whose files changed."""
         if not self._settings.certificate:
             return []
         before = self.certificates.material.trusted
-        with contextlib.suppress(AuditUnavailableError):  # They are in use; health says it.
+        with contextlib.suppress(AuditUnavailableError):  # Already in use; health reports it.
             await self.renew_certificate(force=False)
         after = self.certificates.material.trusted
         keys = ("security.ca_certificate", "security.certificate")
         return [key for key, old, new in zip(keys, before, after, strict=True) if old != new]
 
     async def _take_over(self, settings: SecuritySettings) -> None:
-        """Raises only while the previous master key still is the one in use."""
+        """Switch to the configured master key. On error, the previous key stays in use."""
         options = ModuleOptions.of(settings, self._directory)
         stamp = await trio.to_thread.run_sync(_master_key_stamp, settings)
         await trio.to_thread.run_sync(
             lambda: self.keyring.take_over(settings.master_key, options, settle=False)
         )
         self._settings, self._master_key_stamp = settings, stamp
-        _LOG.info("The master key in use is the configured one.")
-        with contextlib.suppress(AuditUnavailableError):  # health says it
+        _LOG.info("switched to the configured master key")
+        with contextlib.suppress(AuditUnavailableError):  # reported by health
             await self.record("key.take_over", "keyring")
         with contextlib.suppress(AuditUnavailableError):
             await self._settle()
 
     async def _settle(self) -> None:
-        """After a rotation of the master key, have the old one no longer open the keyring."""
+        """Complete a master key rotation, so that the old key no longer opens the keyring."""
         if not self.keyring.unsettled():
             return
         try:
             settled = await trio.to_thread.run_sync(self.keyring.settle)
         except Exception as exc:
             _LOG.warning(
-                "The master key before this one still opens the keyring; it is tried again.",
+                "cannot retire the previous master key, which still opens the keyring; will retry",
                 extra={"why": str(exc)},
             )
             return
         if settled:
-            _LOG.info("The master key before this one no longer opens the keyring.")
+            _LOG.info("retired the previous master key")
             await self.record("key.settle", "keyring")
 
     async def renew_certificate(self, *, force: bool = True) -> bool:
-        """Take a newer certificate into use if there is one to be had; with *force*, issue one.
+        """Install a newer certificate if one is available; with *force*, issue one.
 
-        New handshakes use it at once, in contexts that were given out before, too.
+        New handshakes use it immediately, even in existing TLS contexts.
         """
         material, warnings = await trio.to_thread.run_sync(
             lambda: self.certificates.examine(force=force)
@@ -413,14 +408,14 @@ class Security(ObservableComponent, ReloadableComponent):
             return False
         self.certificates.adopt(material)
         _LOG.info(
-            "A new certificate is in use.",
+            "installed a new certificate",
             extra={"serial": material.serial, "names": material.names},
         )
         await self.record("certificate.renew", f"certificate:{material.serial}")
         return True
 
     async def record(self, action: str, target: str, **details: object) -> None:
-        """Note in the audit log what this node has done by itself."""
+        """Write an audit record with this node as the actor."""
         await self.audit.append(action, f"node:{self._identity.node_id}", target, details=details)
 
     def _warn(self, warnings: list[str]) -> None:
@@ -447,8 +442,7 @@ class Security(ObservableComponent, ReloadableComponent):
         else:
             self._set_warning("audit", "")
         if invalid := self._invalid_certificate():
-            # Not unhealthy: that would have the node restarted, which renews nothing, and end the
-            # sessions that still work.
+            # Not unhealthy: a restart would renew nothing and drop the sessions that still work.
             return Health(HealthState.DEGRADED, invalid)
         if self.audit.failure:
             return Health(
@@ -458,7 +452,7 @@ class Security(ObservableComponent, ReloadableComponent):
             )
         if self._upkeep_failure:
             return Health(HealthState.DEGRADED, self._upkeep_failure)
-        # A step may be the correction, and nothing serves worse for it.
+        # A step may be a correction, and does not degrade service.
         return Health(HealthState.HEALTHY, self._standing.get("step", ""))
 
     def statistics(self) -> Mapping[str, Any]:
@@ -475,11 +469,11 @@ class Security(ObservableComponent, ReloadableComponent):
     async def shutdown(self) -> None:
         opened, self._opened = self._opened, False
         if opened:
-            # A boot that is stopped at once is recorded before its stop.
+            # Make sure that the start is recorded before the stop.
             with trio.move_on_after(1.0):
                 await self._boot_recorded.wait()
         self._upkeep_scope.cancel()
-        # What upkeep is doing in a thread is finished before its files are closed.
+        # Wait for the maintenance thread before closing its files.
         async with self._busy:
             await trio.to_thread.run_sync(self._close, opened)
 
@@ -493,10 +487,10 @@ class Security(ObservableComponent, ReloadableComponent):
                     "node",
                     details={"boot_id": self._node.boot_id},
                 )
-                if not self._standing.get("step"):  # as in look_after
+                if not self._standing.get("step"):  # as in run_maintenance
                     self.clock.advance()
         except (AuditUnavailableError, StorageFailedError) as exc:
-            _LOG.error("Cannot keep a record of this stop.", extra={"why": str(exc)})
+            _LOG.error("cannot record the node stop", extra={"why": str(exc)})
         finally:
             self.audit.close_blocking()
             self.certificates.close()
@@ -504,26 +498,28 @@ class Security(ObservableComponent, ReloadableComponent):
 
 
 def _master_key_stamp(settings: SecuritySettings) -> documents.Stamp | None:
-    """Of the operator's key file. None for ``file:`` alone, which is the node's own to replace."""
+    """Return the stamp of an operator-supplied master key file, or None for other sources."""
     scheme, _, path = settings.master_key.partition(":")
     return documents.stamp(Path(path)) if scheme == "file" and path else None
 
 
 def _forbid_core_dumps() -> None:
-    """A core dump of this process would hold its keys. The soft limit is enough: systemd-coredump
-    looks at it as the kernel does."""
+    """Disable core dumps, which would contain keys.
+
+    The soft limit suffices: systemd-coredump honours it, as the kernel does.
+    """
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_CORE, (0, hard))
 
 
 def _sweep(directory: Path) -> None:
-    """Remove what a process that was killed in the middle of a durable write has left."""
+    """Remove temporary files left by a process killed during a durable write."""
     horizon = time.time() - _ABANDONED
     with os.scandir(directory) as entries:
         for entry in entries:
             if entry.name.startswith(".") and entry.name.endswith(".tmp"):
-                # The command line may be writing right now; it takes no hour.
+                # Skip recent files: the CLI may be writing them now.
                 with contextlib.suppress(OSError):
                     if entry.stat(follow_symlinks=False).st_mtime < horizon:
                         os.unlink(entry.path)
@@ -531,8 +527,7 @@ def _sweep(directory: Path) -> None:
 
 @contextlib.contextmanager
 def _x509_imported_meanwhile() -> Iterator[None]:
-    """A first boot needs X.509 (30 ms to import) and waits for the disk some ten times before: the
-    two go side by side."""
+    """Import X.509 (30 ms) in a background thread while the first boot waits for the disk."""
 
     def load() -> None:
         # The code that needs it reports why it cannot be imported.
@@ -543,7 +538,7 @@ def _x509_imported_meanwhile() -> Iterator[None]:
     try:
         thread.start()
     except RuntimeError:
-        # No more threads for this user: imported where it is needed, a little later.
+        # Thread limit reached: the module is imported on first use instead.
         yield
         return
     try:

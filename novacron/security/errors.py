@@ -20,7 +20,7 @@ from novacron.errors import (
 
 
 class SecretReferenceError(SecurityError, InvalidError):
-    """A secret reference leads nowhere, or to something that must not be used."""
+    """A secret reference cannot be resolved, or its target is unsafe to use."""
 
     code: ClassVar[str] = "security.secret"
 
@@ -32,13 +32,13 @@ class KeyringError(SecurityError, InvalidError):
 
 
 class KeyModuleError(SecurityError, InvalidError):
-    """A hardware module, its PIN or the key in it cannot be used as configured."""
+    """The PKCS#11 module, its PIN or its key cannot be used as configured."""
 
     code: ClassVar[str] = "security.module"
 
 
 class KeyModuleAwayError(SecurityError, TransientError):
-    """A hardware module does not answer, or not sensibly."""
+    """The PKCS#11 module does not respond, or responds with garbage."""
 
     code: ClassVar[str] = "security.module_away"
 
@@ -56,15 +56,15 @@ class ClockSetBackError(SecurityError, InvalidError):
 
 
 class PeerRejectedError(SecurityError, DeniedError):
-    """A peer's certificate does not make it a node of this cluster."""
+    """A peer's certificate does not identify a node of this cluster."""
 
     code: ClassVar[str] = "security.peer"
     told: str = ""
-    """That the certificate was revoked, and when: for the peer itself."""
+    """The revocation notice, with its time, to send to the rejected peer."""
 
 
 class TokenInvalidError(SecurityError, InvalidError):
-    """A token cannot be made as asked."""
+    """A token request has invalid parameters, or the token file is corrupt."""
 
     code: ClassVar[str] = "security.token"
 
@@ -76,7 +76,7 @@ class TokenNotFoundError(SecurityError, NotFoundError):
 
 
 class TokenLimitError(SecurityError, LimitError):
-    """There are as many tokens as there may be."""
+    """A limit on tokens or on their former secrets is reached."""
 
     code: ClassVar[str] = "security.token_limit"
 
@@ -88,59 +88,59 @@ class AuditUnavailableError(SecurityError, UnavailableError):
 
 
 class LockedError(SecurityError, ConflictError):
-    """Another process holds a lock for longer than is sane."""
+    """Timed out waiting for a lock held by another process."""
 
     code: ClassVar[str] = "security.locked"
 
 
 class StorageFailedError(SecurityError, UnavailableError):
-    """The disk refused."""
+    """A disk operation failed."""
 
     code: ClassVar[str] = "security.storage"
 
 
 class JoinTokenError(SecurityError, DeniedError):
-    """A join token does not let its holder in, or not any more."""
+    """A join token is invalid, expired, revoked or already used."""
 
     code: ClassVar[str] = "security.join_token"
 
 
 class RequestRefusedError(SecurityError, InvalidError):
-    """A certificate request asks for what is not given."""
+    """A CSR was rejected."""
 
     code: ClassVar[str] = "security.certificate_request"
 
 
 class JoinTokenSharedError(JoinTokenError):
-    """Other voters accept the join token too, so the shared state must decide who uses it."""
+    """Other voters accept the join token too, so its use must be claimed in the cluster state."""
 
 
 class JoinConflictError(SecurityError, ConflictError):
-    """The node's id or key belongs to another node already."""
+    """The node id or key is already in use by another node."""
 
     code: ClassVar[str] = "security.join"
 
 
 class NotAuthorityError(SecurityError, ConflictError):
-    """Only the node that holds the authority's key can do this, and this node does not."""
+    """The operation needs the CA key, which this node does not hold."""
 
     code: ClassVar[str] = "security.not_authority"
 
 
 class RevocationListError(SecurityError, InvalidError):
-    """A revocation list is damaged, too large, or not signed by the authority."""
+    """A CRL is corrupt, too large, or not signed by the CA."""
 
     code: ClassVar[str] = "security.revocation_list"
 
 
 class TrustBundleError(SecurityError, InvalidError):
-    """A trust bundle is damaged, or not signed by every trusted authority."""
+    """A trust bundle is corrupt, or not signed by every trusted CA."""
 
     code: ClassVar[str] = "security.roots"
 
 
 class RotationError(SecurityError, ConflictError):
-    """The authority's key cannot be replaced in this way now."""
+    """The requested CA rotation step is not possible in the current state."""
 
     code: ClassVar[str] = "security.rotation"
 
@@ -152,38 +152,38 @@ class RevokedError(SecurityError, DeniedError):
 
 
 class ReplacedAuthorityError(SecurityError, DeniedError):
-    """The cluster has gone over to another authority while this node was away."""
+    """The cluster rotated its CA while this node was offline."""
 
     code: ClassVar[str] = "security.authority_replaced"
 
 
 _STORAGE_REMEDIES = {
     errno.ENOSPC: ("the disk is full", "free space on that file system"),
-    errno.EDQUOT: ("the disk quota is used up", "free space or raise the quota"),
+    errno.EDQUOT: ("disk quota exceeded", "free space or raise the quota"),
     errno.EROFS: (
         "the file system is mounted read-only",
-        "look for disk errors in the kernel log and mount it writable",
+        "check the kernel log for disk errors and remount read-write",
     ),
     errno.EACCES: (
         "permission denied",
-        "give the data directory to the user the node runs as (chown -R)",
+        "make the node's user the owner of the data directory (chown -R)",
     ),
     errno.EPERM: (
         "permission denied",
-        "give the data directory to the user the node runs as (chown -R)",
+        "make the node's user the owner of the data directory (chown -R)",
     ),
     errno.EISDIR: (
-        "it is a directory, and should be a file of the node's",
-        "move it away, and restore the file from a backup",
+        "the path is a directory, not a file",
+        "move the directory elsewhere and restore the file from a backup",
     ),
-    errno.EIO: ("the disk reports an error", "look at the kernel log and replace the disk"),
+    errno.EIO: ("disk I/O error", "check the kernel log and replace the disk"),
 }
 
 
 def storage_failure(what: str, path: Path, error: OSError) -> StorageFailedError:
-    """Map *error*, met while doing *what* to *path*, to what an operator can act on."""
+    """Convert an OSError from doing *what* to *path* into a StorageFailedError with a remedy."""
     why, remedy = _STORAGE_REMEDIES.get(
-        error.errno or 0, (error.strerror or type(error).__name__, "look at the path and its owner")
+        error.errno or 0, (error.strerror or type(error).__name__, "check the path and its owner")
     )
     if isinstance(error, FileExistsError | FileNotFoundError) and (link := dangling_link(path)):
         why, remedy = link, DANGLING_LINK_REMEDY

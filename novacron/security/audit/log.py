@@ -1,12 +1,12 @@
-"""The append-only audit log: who did what, chained so that no change to it goes unnoticed.
+"""The append-only, hash-chained audit log.
 
-``audit/audit-<number of its first record>.jsonl``, continued in a new file at a size limit, and a
-head in ``secrets/audit.head``. An append returns when its record is on the disk: a caller records
-what it is about to do, then does it. What arrives while a write is under way shares the next one.
+Records go to ``audit/audit-<first sequence number>.jsonl``, rotated by size; the head is in
+``secrets/audit.head``. An append returns once its record is durable, so callers record first and
+act afterwards. Appends that arrive during a write are batched into the next one.
 
-The chain finds changes by anybody who cannot write all of it anew. A rewrite by root is found only
-by comparing with a hash kept elsewhere: ``novacron.cluster.checkpointer`` keeps it in the database that nodes
-share, and ``novacron audit verify`` prints it.
+The chain detects tampering by anyone who cannot rewrite the whole log. A rewrite by root is
+detected only against a hash stored elsewhere: ``novacron.cluster.checkpointer`` stores it in the
+shared database, and ``novacron audit verify`` prints it.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ if TYPE_CHECKING:
     from novacron.config.schema import SecuritySettings
 
 PENDING_LIMIT = 10_000
-"""Records that may wait for the disk. At some 70 µs each that is what a disk takes in 0.7 s."""
+"""At about 70 µs per record, this is 0.7 s of disk writes."""
 
 _LOG = logging.getLogger("novacron.security")
 _RECORDS = Counter("novacron_audit_records_total", "Records written to the audit log.")
-_FAILURES = Counter("novacron_audit_failures_total", "Records the audit log could not take.")
+_FAILURES = Counter("novacron_audit_failures_total", "Audit records that could not be written.")
 
 
 class _Pending:
@@ -59,7 +59,7 @@ class _Pending:
 
 
 class AuditLog:
-    """The audit log of a node. Several processes may append: a lock puts them in order."""
+    """A node's audit log. A file lock serializes appends from multiple processes."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class AuditLog:
         keep_days: int = 0,
         now: Callable[[], float] = time.time,
     ) -> None:
-        """*keep_files*, *keep_days*: see :func:`novacron.security.audit.retention.find_old`."""
+        """Configure the log; see :func:`retention.find_expired` for the retention arguments."""
         self.directory = directory.audit
         self.head = AuditHead(directory.secrets / "audit.head")
         self._data = directory
@@ -98,18 +98,18 @@ class AuditLog:
         directory: DataDirectory,
         now: Callable[[], float] = time.time,
     ) -> AuditLog:
-        """The log as configured."""
+        """Create the audit log from the security settings."""
         kept = {"keep_files": settings.audit_keep_files, "keep_days": settings.audit_keep_days}
         return cls(directory, settings.audit_max_bytes, settings.audit_on_failure, now=now, **kept)
 
     def open_blocking(self) -> list[str]:
-        """Find the end of the log and repair what a crash left; returns warnings.
+        """Open the audit log, repair crash damage, and return any warnings.
 
-        A log that was changed is left as it is, as evidence, and continued in a new
-        file whose first record says so.
+        A tampered log is preserved as evidence and continued in a new file whose first record
+        reports it.
 
         Raises:
-          StorageFailedError: the disk refuses, and the policy is to stop.
+          StorageFailedError: A disk error occurred and ``audit_on_failure`` is ``stop``.
         """
         try:
             with held(self._lock_path):
@@ -118,7 +118,7 @@ class AuditLog:
             failure = self._failed(exc, 0)
             if self._on_failure == "stop":
                 raise failure from exc
-            return [f"The audit log cannot be written ({failure}); the node goes on without it."]
+            return [f"Cannot write the audit log ({failure}); continuing without it."]
 
     def close_blocking(self) -> None:
         if self._descriptor >= 0:
@@ -137,19 +137,19 @@ class AuditLog:
         source: str = "",
         details: Mapping[str, Any] | None = None,
     ) -> None:
-        """Record that *actor* did (or is about to do) *action* to *target*; durable on return.
+        """Durably record that *actor* did, or is about to do, *action* to *target*.
 
         Args:
-          action: Dotted, ``token.create``.
+          action: A dotted name such as ``token.create``.
           actor: ``token:<id>``, ``node:<id>``, ``system`` or ``cli:<user>``.
           outcome: ``started``, then ``success``, ``denied`` or ``failure``.
-          source: Where the request came from, an address; empty for the node itself.
-          details: JSON values; registered secrets in them are masked.
+          source: The client address; empty for the node itself.
+          details: JSON values; registered secrets are redacted.
 
         Raises:
-          AuditUnavailableError: it could not be written and ``audit_on_failure`` is ``stop``: do
-            not do what was to be recorded.
-          AuditRecordError: *details* are not JSON.
+          AuditUnavailableError: The write failed and ``audit_on_failure`` is ``stop``. The caller
+            must not perform the action.
+          AuditRecordError: *details* is not JSON-serializable.
         """
         import trio
 
@@ -157,7 +157,7 @@ class AuditLog:
             self._turn = trio.Lock()
         pending = _Pending(self._entry(action, actor, target, outcome, source, details))
         if len(self._waiting) >= PENDING_LIMIT:
-            self.failure = f"{PENDING_LIMIT} records wait for the disk"
+            self.failure = f"{PENDING_LIMIT} records are already waiting to be written"
             self._refused(AuditUnavailableError("cannot write the audit log", why=self.failure))
             return
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -169,13 +169,13 @@ class AuditLog:
                     try:
                         await trio.to_thread.run_sync(self._write, batch)
                     except trio.Cancelled:
-                        # While it waited for a thread: nothing was written, and the others, who
-                        # have not given up, must not be told that it was.
+                        # Cancelled while waiting for a thread, so nothing was written: requeue the
+                        # batch for the other callers.
                         self._waiting = batch + self._waiting
                         raise
         except trio.Cancelled:
-            # The caller gives up, and will not do what was to be recorded. If the record was taken
-            # by then it stays: too much in the log is better than too little.
+            # The cancelled caller will not perform the action. A record already being written
+            # stays: an extra record is safer than a missing one.
             if pending in self._waiting:
                 self._waiting.remove(pending)
             raise
@@ -183,8 +183,7 @@ class AuditLog:
             self._refused(pending.error)
 
     async def retry(self) -> None:
-        """After a failure, write a record of the log's own, so that :attr:`failure` ends with its cause
-        also on a node that has nothing to record. Raises nothing."""
+        """Retry writing to a failed audit log, so that an idle node also clears :attr:`failure`."""
         import trio
 
         if self._turn is None:
@@ -201,20 +200,20 @@ class AuditLog:
         source: str,
         details: Mapping[str, Any] | None = None,
     ) -> None:
-        """Record that *action* was denied; past a budget it is counted, and the count recorded.
+        """Record an access denial, or only count it if the denial budget is exhausted.
 
         Raises:
-          AuditUnavailableError: as :meth:`append`. It is denied all the same.
+          AuditUnavailableError: As for :meth:`append`. The request is still denied.
         """
         await self.flush_denials()
         if self._denials.admit(source, time.monotonic()):
             await self.append(action, actor, target, "denied", source, details)
 
     async def flush_denials(self) -> None:
-        """Record the count of the denials that were not recorded one by one, if it is time.
+        """Write the summary of suppressed denials if it is due.
 
         Raises:
-          AuditUnavailableError: as :meth:`append`. They are counted on.
+          AuditUnavailableError: As for :meth:`append`. The count is carried over.
         """
         now = time.monotonic()
         if not self._denials.due(now):
@@ -235,25 +234,21 @@ class AuditLog:
         source: str = "",
         details: Mapping[str, Any] | None = None,
     ) -> None:
-        """:meth:`append` without an event loop, for the command line."""
+        """Append an audit record without an event loop, for the CLI; see :meth:`append`."""
         pending = _Pending(self._entry(action, actor, target, outcome, source, details))
         self._write([pending])
         if pending.error is not None:
             self._refused(pending.error)
 
     def flush_denials_blocking(self) -> None:
-        """Record that count now: the node stops."""
+        """Write the summary of suppressed denials immediately, for shutdown."""
         if self._denials.left_out:
             self.append_blocking(
                 "audit.denials", "system", "audit", "denied", details=self._denials.take()
             )
 
     def prune_blocking(self) -> None:
-        """Remove the files that are older, or more, than are kept.
-
-        Raises:
-          StorageFailedError: the disk refuses.
-        """
+        """Delete audit log files past the retention limits. Raises StorageFailedError."""
         with disk_errors("remove old files from", self.directory), held(self._lock_path):
             if self._end_has_moved():
                 self._recover()
@@ -282,8 +277,8 @@ class AuditLog:
 
         return Entry(
             documents.to_text(self._now()),
-            # This and the outcome are words of the product. A weak password that is one of them
-            # must not make every record of that kind unfindable.
+            # Action and outcome are fixed terms and are not redacted: a weak password equal to one
+            # would make all such records unsearchable.
             action,
             mask(actor),
             mask(target),
@@ -297,15 +292,14 @@ class AuditLog:
             raise AuditUnavailableError(
                 "cannot write the audit log",
                 why=self.failure,
-                remedy="free or repair the disk; until then changing calls are refused "
-                "(audit_on_failure: continue allows them); see the runbook audit-broken",
+                remedy="free space on the disk or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
                 key="security.audit_on_failure",
             ) from error
 
     # --- The file -------------------------------------------------------------------------------
 
     def _write(self, batch: list[_Pending]) -> None:
-        """Write *batch* in one go. Sets ``written`` or ``error`` of each, raises nothing."""
+        """Write a batch of records, setting ``written`` or ``error`` on each instead of raising."""
         try:
             with held(self._lock_path):
                 if self._end_has_moved():
@@ -329,14 +323,14 @@ class AuditLog:
                 pending.error = StorageFailedError("cannot write the audit log", why=repr(exc))
             raise
         if self.failure:
-            _LOG.warning("The audit log can be written again.")
+            _LOG.warning("the audit log is writable again")
             self.failure = ""
         for pending in batch:
             pending.written = True
         _RECORDS.inc(by=len(batch))
 
     def _end_has_moved(self) -> bool:
-        """Whether the end of the log is not where this object left it."""
+        """Return whether the cached end position no longer matches the log on disk."""
         position = self._position
         if position is None or position.path is None or position.fresh:
             return True
@@ -345,8 +339,7 @@ class AuditLog:
             size = os.stat(position.path).st_size
         except (OSError, ValueError):
             return True
-        # Compared with the file as it is named now: a descriptor goes on working after the file
-        # was removed, and would append to nothing.
+        # Stat the path, not the descriptor: writes to a deleted file would succeed and be lost.
         return (
             slot is None
             or (slot.seq, slot.hash) != (position.seq, position.hash)
@@ -369,7 +362,7 @@ class AuditLog:
     def _append(self, entries: list[Entry]) -> None:
         position = self._position
         if position is None:
-            raise StorageFailedError("cannot write the audit log", why="it is not open")
+            raise StorageFailedError("cannot write the audit log", why="the log is not open")
         lines = []
         seq, hash = position.seq, position.hash
         for entry in entries:
@@ -378,7 +371,7 @@ class AuditLog:
             lines.append(line)
         data = b"".join(lines)
         if position.generation == 0 and position.seq == 0:
-            # From here on a missing head means that it was removed, not that it is not there yet.
+            # From now on, a missing head means that it was deleted.
             self.head.write(0, 0, GENESIS)
         path, size = position.path, position.size
         if path is None or position.fresh or (size and size + len(data) > self._max_bytes):
@@ -396,7 +389,7 @@ class AuditLog:
                 view = view[os.write(self._descriptor, view) :]
             os.fdatasync(self._descriptor)
         except OSError:
-            # Half a line must not stay: the next record would be glued to it.
+            # Drop the partial line, or the next record would be appended to it.
             with contextlib.suppress(OSError):
                 os.ftruncate(self._descriptor, size)
             raise
@@ -408,28 +401,27 @@ class AuditLog:
         try:
             self._prune()
         except (OSError, StorageFailedError) as exc:
-            # What was to be recorded is recorded; the hour's look tries again, and reports.
-            _LOG.warning("Old files of the audit log cannot be removed: %s", exc)
+            # The records are written; hourly maintenance retries and reports the failure.
+            _LOG.warning("cannot remove expired audit log files: %s", exc)
 
     def _prune(self) -> None:
-        """The caller holds the lock."""
+        """Delete expired audit log files. The caller must hold the lock."""
         if self._keep_files <= 0 and self._keep_days <= 0:
             return
         old, stays = find_old(
             self.directory, self._keep_files, self._keep_days * 86400.0, self._now()
         )
         if old:
-            # Noted first: files that are still there though noted harm nobody.
+            # Record first: a file that is recorded as pruned but still exists is harmless.
             files = [file.document() for file in old]
             self._append([self._event(PRUNED, {"files": files})])
             for file in old:
                 file.path.unlink()
             fsync_directory(self.directory)
-            _LOG.info("Old files of the audit log are removed.", extra={"files": len(old)})
+            _LOG.info("removed expired audit log files", extra={"files": len(old)})
         if stays and stays != self._kept_though_old:
             _LOG.warning(
-                "Files of the audit log stay though they are old, because the log was changed: %s. "
-                "Run `novacron audit verify`, and move the damaged files away.",
+                "expired audit log files were not removed because the log was modified: %s; run `novacron audit verify` and move the corrupt files elsewhere",
                 stays,
             )
         self._kept_though_old = stays
@@ -446,9 +438,9 @@ class AuditLog:
             else StorageFailedError("cannot write the audit log", why=f"{exc.what}: {exc.why}")
         )
         if not self.failure and self._on_failure == "continue":
-            # With `stop` the callers raise; here nobody else would say it. Once, not per record.
+            # With `stop`, callers report the error. Otherwise log it here, once per outage.
             _LOG.error(
-                "The audit log cannot be written; records are lost until it can.",
+                "cannot write the audit log; records are lost until it is writable again",
                 extra={"why": failure.why, "path": str(self.directory)},
             )
         self.failure = failure.why or failure.what

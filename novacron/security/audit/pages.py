@@ -1,4 +1,4 @@
-"""The audit log from its end, a page at a time."""
+"""Paginated search of the audit log, newest records first."""
 
 from __future__ import annotations
 
@@ -16,26 +16,29 @@ from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.record import parse
 
 SEARCHED = 50_000
-"""Records that one page looks at, however few of them fit."""
+"""Records scanned per page, however few match."""
 MAX_PAGE_BYTES = 1024 * 1024
 """A page ends with the record that reaches this size."""
 BLOCK = 256 * 1024
 _ALL = Selection()
 
-# The last of a line: the details, which come before, may have a member of that name.
+# Match the last "seq" of a line: the details, which come first, may contain one too.
 _SEQ = re.compile(rb'.*"seq":(\d{1,19}),')
 
 
 def search_words(texts: Iterable[str]) -> list[bytes]:
-    """*texts* as they appear in a line of the log that is in lower case."""
+    """Encode search terms as they would appear in a lower-cased audit log line."""
     return [json.dumps(text)[1:-1].lower().encode() for text in texts if text]
 
 
 def newest(
     directory: Path, before: int | None, limit: int, search: str, selection: Selection = _ALL
 ) -> dict[str, Any]:
-    """Up to *limit* records of *selection* below the number *before* that hold every word of *search*. Blocks."""
-    # The selection's texts too: most lines are ruled out without being parsed.
+    """Return up to *limit* matching audit records older than *before*, newest first.
+
+    A record must pass *selection* and contain every word of *search*. Blocks.
+    """
+    # Prefilter on the selection's strings too, so most lines need no parsing.
     words = search_words([*search.split(), selection.action, selection.actor, selection.outcome])
     times = Selection(since=selection.since, until=selection.until)
     records: list[dict[str, Any]] = []
@@ -69,7 +72,7 @@ def newest(
 
 
 def _backwards(path: Path) -> Iterator[bytes]:
-    """Whole lines: the last may be on its way still, and the file pruned by now."""
+    """Yield the complete lines of a file in reverse; yield nothing if it has been pruned."""
     with suppress(FileNotFoundError), path.open("rb") as file:
         end = file.seek(0, os.SEEK_END)
         rest = b""

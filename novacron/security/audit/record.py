@@ -1,8 +1,8 @@
-"""One line of the audit log, and the rule that chains it to the one before. Pure.
+"""The audit record format and its hash chain. No I/O.
 
-A line is canonical JSON (sorted keys, no spaces, ASCII), so that there is one way to write a
-record: ``hash`` is SHA-256 over the record without its ``hash``, ``prev`` is the hash of the
-record before. Any other spelling of the same record is a change.
+A line is canonical JSON (sorted keys, no spaces, ASCII), so each record has exactly one encoding
+and any other counts as tampering. ``hash`` is the SHA-256 of the record without ``hash``; ``prev``
+is the hash of the previous record.
 """
 
 from __future__ import annotations
@@ -18,11 +18,10 @@ from novacron.errors import LocalProtocolError, SecurityError
 GENESIS = "0" * 64
 """``prev`` of the first record."""
 LONGEST_LINE = 128 * 1024
-"""Bytes. So much is read from the end of a file to find its last record."""
+"""Bounds how much of a file's end is read to find its last record."""
 _LONGEST_FIELD = 1024
 _LONGEST_DETAILS = LONGEST_LINE - 1024 - 5 * 12 * _LONGEST_FIELD
-"""Bytes. What is left when each character of the five text fields takes the twelve bytes that an
-escaped surrogate pair takes; a lone one takes seven."""
+"""The space left if every character of the five text fields is a 12-byte escaped surrogate pair."""
 
 COLUMNS = (
     "seq",
@@ -41,13 +40,13 @@ _FIELDS = frozenset(COLUMNS)
 
 
 class AuditRecordError(SecurityError, LocalProtocolError):
-    """A caller wants to record what JSON cannot hold."""
+    """The details of an audit record are not JSON-serializable."""
 
     code = "security.audit_record"
 
 
 class Entry:
-    """A record that has no place in the chain yet."""
+    """An audit record that has no sequence number or hash yet."""
 
     __slots__ = ("fields",)
 
@@ -65,7 +64,7 @@ class Entry:
             encoded = canonical(dict(details))
         except (TypeError, ValueError, RecursionError) as exc:
             raise AuditRecordError(
-                f"cannot record the action {action}", why="its details are not JSON"
+                f"cannot record the action {action}", why="the details are not JSON-serializable"
             ) from exc
         if len(encoded) > _LONGEST_DETAILS:
             kept: Any = {"left_out_bytes": len(encoded)}
@@ -84,29 +83,29 @@ class Entry:
 
 
 def _text(value: str) -> str:
-    # A lone surrogate, as Python makes of a file name that is not UTF-8, has no place in an export.
+    # Escape lone surrogates (from non-UTF-8 file names), which cannot be exported.
     return value[:_LONGEST_FIELD].encode("utf-8", "backslashreplace").decode()
 
 
 def seal(entry: Entry, seq: int, prev: str) -> tuple[bytes, str]:
-    """The line for *entry* at *seq* after the record whose hash is *prev*; and its own hash."""
+    """Chain *entry* to the hash *prev* as record *seq*; return its log line and hash."""
     record = {**entry.fields, "seq": seq, "prev": prev}
     hash = hashlib.sha256(canonical(record)).hexdigest()
     return canonical({**record, "hash": hash}) + b"\n", hash
 
 
 def parse(line: bytes) -> dict[str, Any]:
-    """The record in *line* (without its line feed), whose own hash holds.
+    """Parse an audit log line (without its newline) and verify its hash.
 
     Raises:
-      ValueError: it is not exactly what :func:`seal` writes.
+      ValueError: The line is not exactly what :func:`seal` writes.
     """
     try:
         record = json.loads(line)
     except (ValueError, RecursionError):
-        raise ValueError("it is not JSON") from None
+        raise ValueError("invalid JSON") from None
     if not isinstance(record, dict) or record.keys() != _FIELDS:
-        raise ValueError("it has not the fields of a record")
+        raise ValueError("the record has missing or unexpected fields")
     if type(record["seq"]) is not int or not isinstance(record["hash"], str):
         raise ValueError("a field has the wrong type")
     try:
@@ -114,8 +113,8 @@ def parse(line: bytes) -> dict[str, Any]:
     except (ValueError, RecursionError):
         same = False
     if not same:
-        raise ValueError("it was rewritten: same record, other spelling")
+        raise ValueError("the record was rewritten in a non-canonical encoding")
     bare = {name: value for name, value in record.items() if name != "hash"}
     if hashlib.sha256(canonical(bare)).hexdigest() != record["hash"]:
-        raise ValueError("it was changed: its hash does not match")
+        raise ValueError("the record was modified: hash mismatch")
     return record

@@ -1,8 +1,8 @@
-"""Finding the end of the audit log after whatever happened to it.
+"""Recovery of the audit log's end position after a crash or tampering.
 
-Reads the end of the last file and the head, never the whole log: that is what a verification is
-for. A torn last line is what a crash leaves, and is set aside. Anything else means that somebody
-or something changed the log: it is left untouched, and a new file goes on after it.
+Reads only the head and the end of the last file; verification checks the whole log. A torn last
+line results from a crash and is quarantined. Any other damage counts as tampering: the log is left
+untouched and continues in a new file.
 """
 
 from __future__ import annotations
@@ -28,21 +28,18 @@ class AuditPosition(Record):
     """The last file; None when there is none."""
     size: int
     seq: int
-    """Number of the last record; 0 when there is none."""
+    """The sequence number of the last record; 0 if there is none."""
     hash: str
     generation: int
     """The generation of the head's last slot."""
     fresh: bool = False
-    """The next record begins a new file, because the last one is not to be touched."""
+    """Whether the next record must start a new file, to leave the last one untouched."""
 
 
 def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[str], Events]:
-    """The end of the log, warnings for the operator, and events to record first.
+    """Recover the audit log; return its end position, warnings, and events to record first.
 
-    The caller holds the log's lock.
-
-    Raises:
-      OSError: the disk refuses.
+    The caller must hold the log's lock. Raises OSError on a disk error.
     """
     warnings: list[str] = []
     events: Events = []
@@ -60,12 +57,11 @@ def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[s
     reason, last_seq, last_hash = _end(files, slot)
     last = files[-1] if files else None
     if reason:
-        # Past everything that was ever there, so that no number is used twice.
+        # Skip past every sequence number seen, so that none is reused.
         seq = max(last_seq, slot.seq if slot else 0, *(first_seq(path) for path in files), 0)
         hash = slot.hash if slot is not None and slot.seq >= last_seq else last_hash
         warnings.append(
-            f"The audit log was changed: {reason}. It was left as it is and goes on in a new file; "
-            "run `novacron audit verify` and see the runbook audit-broken."
+            f"The audit log was modified: {reason}. It has been preserved and continues in a new file; run `novacron audit verify` and see the runbook audit-broken."
         )
         events.append(("audit.restarted", {"reason": reason, "after_seq": seq}))
         position = AuditPosition(last, 0, seq, hash or GENESIS, generation, fresh=True)
@@ -73,8 +69,7 @@ def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[s
     if damaged_head or slot is None:
         what = "damaged" if damaged_head else "missing"
         warnings.append(
-            f"The audit log's head {head.path} was {what} and was made anew: whether records are "
-            "missing at the end of the log is unknown. See the runbook audit-broken."
+            f"The audit log head {head.path} was {what} and has been rebuilt, so truncation of the log cannot be ruled out. See the runbook audit-broken."
         )
         events.append(("audit.head_rebuilt", {"was": what, "seq": last_seq}))
     size = last.stat().st_size if last else 0
@@ -82,10 +77,10 @@ def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[s
 
 
 def _end(files: list[Path], slot: HeadSlot | None) -> tuple[str, int, str]:
-    """The fault at the end of the log (empty if none), and its last record."""
+    """Check the end of the log; return the fault (empty if none) and the last seq and hash."""
     if not files:
         if slot is not None and slot.seq > 0:
-            return f"its files are gone, which held {slot.seq} records", 0, ""
+            return f"the log files are missing ({slot.seq} records)", 0, ""
         return "", 0, GENESIS
     name = files[-1].name
     lines = tail(files[-1])
@@ -102,29 +97,29 @@ def _end(files: list[Path], slot: HeadSlot | None) -> tuple[str, int, str]:
         return f"{lost} {are} missing at the end of {name}", seq, hash
     if seq == slot.seq:
         if hash != slot.hash:
-            return f"the last record of {name} is not the one that was written", seq, hash
+            return f"the last record of {name} does not match the head", seq, hash
         return "", seq, hash
-    # Records after the head: a crash between the two writes. They must follow from each other.
+    # Records past the head come from a crash between the two writes. They must form a chain.
     expected = hash
     for line in reversed(lines):
         try:
             record = parse(line)
         except ValueError:
-            return f"a line near the end of {name} is damaged", seq, hash
+            return f"a line near the end of {name} is corrupt", seq, hash
         if record["hash"] != expected:
-            return f"the records at the end of {name} do not follow from each other", seq, hash
+            return f"the hash chain is broken at the end of {name}", seq, hash
         if record["seq"] <= slot.seq:
             break
         expected = record["prev"]
         if record["seq"] == slot.seq + 1 and expected != slot.hash:
-            return f"the records at the end of {name} do not follow from the head", seq, hash
+            return f"the records at the end of {name} do not chain to the head", seq, hash
     return "", seq, hash
 
 
 def _cut_torn_line(
     data: DataDirectory, files: list[Path], warnings: list[str], events: Events
 ) -> list[Path]:
-    """Set aside what follows the last line feed of the last file, and a file of nothing else."""
+    """Quarantine an incomplete last line of the log, and delete the last file if it is empty."""
     if not files:
         return files
     path = files[-1]
@@ -144,8 +139,7 @@ def _cut_torn_line(
             file.truncate(keep)
             os.fsync(file.fileno())
             warnings.append(
-                f"The last line of the audit log was incomplete, as a crash leaves it; its "
-                f"{len(torn)} bytes lie in {aside} now."
+                f"The last line of the audit log was incomplete, probably after a crash; its {len(torn)} bytes were moved to {aside}."
             )
             events.append(
                 ("audit.repaired", {"file": path.name, "offset": keep, "bytes": len(torn)})

@@ -1,8 +1,8 @@
-"""Retention: which files of the audit log are old enough to go, and how the rest stays verifiable.
+"""Audit log retention: selecting expired files so that the remainder stays verifiable.
 
-A record ``audit.pruned`` names each file that goes, with the number and hash of its last record, before
-it goes. What is left then begins with a record whose ``prev`` is one of those hashes: a log whose
-beginning somebody else removed has none. The last file never goes.
+Before a file is deleted, an ``audit.pruned`` record names it with the sequence number and hash of
+its last record. The remaining log must start with a record whose ``prev`` is one of those hashes,
+which exposes unauthorized deletion. The last file is never deleted.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ ACTION = "audit.pruned"
 RESTARTED = "audit.restarted"
 
 MOST_AT_ONCE = 100
-"""Files one record names; a file takes about 200 bytes of it. The rest goes at the next look."""
+"""Each file takes about 200 bytes of the record. The rest wait for the next pass."""
 
 
 class Old(Record):
-    """A file that goes."""
+    """An audit log file that is due for deletion."""
 
     path: Path
     last_seq: int
@@ -41,14 +41,14 @@ class Old(Record):
 def find_old(
     directory: Path, keep_files: int, keep_seconds: float, now: float
 ) -> tuple[list[Old], str]:
-    """The files that go, oldest first; and why a file that is due stays (empty: none does).
+    """Return the expired log files, oldest first, and the fault that blocks pruning, if any.
 
     Args:
-      keep_files: So many stay at most, the one that is written to included; 0: any number.
-      keep_seconds: So long after its last record a file stays at most; 0: for ever.
+      keep_files: The maximum number of files, including the current one; 0 for no limit.
+      keep_seconds: The maximum age of a file's last record; 0 for no limit.
 
     Raises:
-      OSError: the disk refuses.
+      OSError: A file cannot be read.
     """
     files = audit_files(directory)
     old: list[Old] = []
@@ -65,17 +65,16 @@ def find_old(
         try:
             following = _first(files[index + 1])
         except ValueError as exc:
-            return old, f"the first line of {files[index + 1].name} is damaged ({exc})"
-        # A log that was restarted does not follow from what was there before, and says so itself.
+            return old, f"the first line of {files[index + 1].name} is corrupt ({exc})"
+        # A restarted log breaks the chain by design, and its first record says so.
         if following["prev"] != last["hash"] and following["action"] != RESTARTED:
-            return old, f"{files[index + 1].name} does not follow from {path.name}"
+            return old, f"the hash chain is broken between {path.name} and {files[index + 1].name}"
         old.append(Old(path, last["seq"], last["hash"]))
     return old, ""
 
 
 def boundaries(record: dict[str, Any]) -> list[tuple[int, str]]:
-    """Number and hash of the last record of each file that *record* says goes; none where it is
-    about something else."""
+    """Return the last seq and hash of each file named in an ``audit.pruned`` record."""
     if record["action"] != ACTION:
         return []
     files = record["details"].get("files")

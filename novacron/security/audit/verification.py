@@ -20,15 +20,14 @@ from novacron.security.storage import disk_errors, held
 
 _ATTEMPTS = 3
 _MOST_PROBLEMS = 100
-"""Past so many the log is broken, and more lines help nobody."""
 
 
 class Problem(Record):
-    """One finding."""
+    """A problem found while verifying the audit log."""
 
     file: str
     line: int
-    """From 1; 0 for the file as a whole."""
+    """1-based; 0 for the whole file."""
     seq: int | None
     text: str
 
@@ -50,9 +49,9 @@ class Verification:
         self.last_seq: int | None = None
         self.last_hash = ""
         self.pruned_through = 0
-        """Number of the last record that was removed because it was old; 0: none was."""
+        """The sequence number of the last record removed by retention; 0 if none."""
         self.anchors: dict[str, Any] | None = None
-        """The summary of :meth:`Comparison.judge`; None without checkpoints."""
+        """The summary from :meth:`CheckpointVerifier.summarize`; None without checkpoints."""
         self.problems: list[Problem] = []
 
     @property
@@ -76,19 +75,20 @@ def verify(
     filtered: bool = False,
     anchors: Sequence[AuditCheckpoint] | None = None,
 ) -> Verification:
-    """Check every record in *directory* (or one exported file), its end against *head*, and all of it
-    against *anchors*. Blocks, for a second per 50,000 records; appends go on meanwhile.
+    """Verify the hash chain of an audit log, its end against *head*, and its *anchors*.
+
+    *directory* may also be one exported file. Blocks for about 1 s per 50,000 records; appends
+    continue meanwhile.
 
     Args:
-      head: None for an exported log, which has none: then a missing end is not found.
-      after: Start after the record with this number, the last one of an older log whose damage is
-        known.
-      filtered: Records were left out of the export; those that follow each other are checked.
-      anchors: The node's checkpoints, fetched before this call; None to compare with none. If none
-        of them falls into the log, that is a finding: nothing is proven then.
+      head: None for an exported log, in which truncation cannot be detected.
+      after: Start after this sequence number, to skip known damage.
+      filtered: The export omits records; only consecutive ones are checked as a chain.
+      anchors: The node's checkpoints, fetched before this call; None to skip them. It is reported
+        as a problem if none falls within the log.
 
     Raises:
-      StorageFailedError: a file cannot be read.
+      StorageFailedError: A file cannot be read.
     """
     with disk_errors("read", directory):
         for _ in range(_ATTEMPTS - 1):
@@ -107,7 +107,7 @@ def _verify(
     result = Verification()
     compared = None if anchors is None else Comparison(anchors, after)
     lock = directory / "lock"
-    # Where everything ends now: what is appended meanwhile is not looked at.
+    # Snapshot the file sizes, to ignore concurrent appends.
     with held(lock) if head is not None and lock.exists() else contextlib.nullcontext():
         slot, problem = _read_head(head)
         ends = [(path, path.stat().st_size) for path in _files(directory)]
@@ -120,15 +120,14 @@ def _verify(
         result.files += 1
         number = 0
         for number, line, terminated in _lines(path, end):
-            # A damaged line does not say its number; its place in the file does.
+            # Derive the sequence number from the position, since the line may be corrupt.
             known = first_seq(path) + number - 1 <= after
             if not terminated and not known:
                 result.add(
                     path.name,
                     number,
                     None,
-                    "the line is not complete (a crash while it was written; the node's next "
-                    "start repairs it)",
+                    "incomplete line (crash during a write; repaired at the next node start)",
                 )
                 continue
             try:
@@ -146,14 +145,16 @@ def _verify(
             if filtered and seq > expected_seq:
                 expected_seq, expected_prev = seq, None
             elif result.records == 0 and after == 0 and seq > 1 and expected_seq == 1:
-                # Judged at the end: a later record may say that what was before is gone.
+                # Checked at the end: a later record may show that the earlier ones were pruned.
                 beginning = record
                 expected_seq, expected_prev = seq, None
             _check_link(result, path.name, number, record, expected_seq, expected_prev)
             if number == 1 and path != directory and first_seq(path) != seq:
-                result.add(path.name, 1, seq, f"the file is named after another record than {seq}")
+                result.add(
+                    path.name, 1, seq, f"the file name does not match its first record, {seq}"
+                )
             if slot is not None and seq == slot.seq and record["hash"] != slot.hash:
-                result.add(path.name, number, seq, "it is not the record the head was written for")
+                result.add(path.name, number, seq, "the record's hash does not match the head")
             if compared is not None:
                 compared.see(seq, record["hash"])
             noted.update(boundaries(record))
@@ -166,7 +167,10 @@ def _verify(
     last = result.last_seq if result.last_seq is not None else after
     if slot is not None and last < slot.seq:
         result.add(
-            "head", 0, slot.seq, f"the records {last + 1} to {slot.seq} are missing at the end"
+            "head",
+            0,
+            slot.seq,
+            f"records {last + 1} to {slot.seq} are missing at the end of the log",
         )
     if compared is not None:
         result.anchors, misfits = compared.judge(result.first_seq, last, filtered=filtered)
@@ -183,7 +187,7 @@ def _judge_beginning(
         result.pruned_through = before
         return
     missing = "1" if before == 1 else f"1 to {before}"
-    result.add(path.name, 1, first["seq"], f"missing before it: {missing}")
+    result.add(path.name, 1, first["seq"], f"preceding records are missing: {missing}")
 
 
 def _files(directory: Path) -> list[Path]:
@@ -201,11 +205,11 @@ def _check_link(
     seq = record["seq"]
     if seq > expected_seq:
         missing = f"{expected_seq}" if seq == expected_seq + 1 else f"{expected_seq} to {seq - 1}"
-        result.add(file, number, seq, f"missing before it: {missing}")
+        result.add(file, number, seq, f"preceding records are missing: {missing}")
     elif seq < expected_seq:
         result.add(file, number, seq, f"record {seq} is out of order, {expected_seq} was expected")
     elif expected_prev is not None and record["prev"] != expected_prev:
-        result.add(file, number, seq, "it does not follow from the record before it")
+        result.add(file, number, seq, "the hash chain to the previous record is broken")
 
 
 def _read_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
@@ -216,12 +220,12 @@ def _read_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
     except ValueError as exc:
         return None, str(exc)
     if found is None:
-        return None, f"{head.path} is missing: whether records are missing at the end is unknown"
+        return None, f"{head.path} is missing, so truncation of the log cannot be ruled out"
     return found, ""
 
 
 def _lines(path: Path, end: int) -> Iterator[tuple[int, bytes, bool]]:
-    """Number, content and whether it was terminated, of each line in the first *end* bytes."""
+    """Yield (line number, content, is terminated) for each line in the first *end* bytes."""
     number = 0
     with path.open("rb") as file:
         if is_csv(file.readline(LONGEST_LINE)):
@@ -243,7 +247,7 @@ def _lines(path: Path, end: int) -> Iterator[tuple[int, bytes, bool]]:
 
 
 def _rows(file: IO[bytes]) -> Iterator[tuple[int, bytes, bool]]:
-    """Likewise of an export as CSV, whose first row was read."""
+    """Yield the rows of a CSV export as log lines. The header must already have been read."""
     text = io.TextIOWrapper(file, "utf-8", "replace", newline="")
     csv.field_size_limit(LONGEST_LINE)
     try:

@@ -1,1 +1,1 @@
-"""Keys and secrets: the master key and where it comes from, and the keyring it opens."""
+"""The master key, its providers, the keyring that it unlocks, and secret references."""
