@@ -1,8 +1,9 @@
 """Keys, roles and tokens, certificates, and the audit log.
 
-``access``: authorization; ``decide`` in ``access/policy.py`` checks every role. ``keys``: the
-master key, and the keyring for encryption at rest. ``pki``: certificates, the cluster CA, and
-joining. ``audit``: the audit log.
+``access``  authorization; ``decide`` in ``access/policy.py`` checks every role
+``keys``    the master key, and the keyring for encryption at rest
+``pki``     certificates, the cluster CA, and joining
+``audit``   the audit log
 """
 
 from __future__ import annotations
