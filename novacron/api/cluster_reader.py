@@ -32,8 +32,7 @@ TIMEOUT_SECONDS: Final = 3.0
 AUDIT_TIMEOUT_SECONDS: Final = 6.0
 """Longer, because an audit search reads files."""
 POLL_INTERVAL_SECONDS: Final = 0.5
-"""Events are polled: long-polling peers would use up the concurrent requests of a session, which
-migrations need too."""
+"""Long-polling peers would use up a session's concurrent requests, which migrations need too."""
 _EXHAUSTED: Final = 0
 """The position in an audit log that has no older records."""
 _SEVERITIES: Final = {"critical": 0, "warning": 1}

@@ -34,8 +34,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.api")
 
 HIGHEST: Final = Role.OPERATOR
-"""No forwarded operation needs a higher role, and the cap keeps a stolen node certificate from
-granting admin rights. The one exception is ``gathered`` reads, such as the audit log."""
+"""No forwarded operation needs more, and a stolen node certificate must not grant admin rights.
+
+The one exception is ``gathered`` reads, such as the audit log.
+"""
 OUTCOME_TIMEOUT: Final = 2.0
 """For recording the outcome of a change."""
 UNOPENED: Final = 64

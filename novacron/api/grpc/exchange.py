@@ -231,5 +231,5 @@ def _invalid(why: str) -> InvalidRequestError:
 def _check_size(length: int, limit: int, key: str) -> None:
     if length > limit:
         raise BodyTooLargeError(
-            "the request is too large", why=f"a message may have {limit} bytes", key=key
+            "the request is too large", why=f"a message is limited to {limit} bytes", key=key
         )
