@@ -21,25 +21,22 @@ class Caller:
         self.via = via
         """Id of the node that forwarded the call. Only that node has authenticated the caller."""
         self.here = bool(via)
-        """Whether the caller means this very node, rather than whichever is best."""
+        """Whether the caller addressed this specific node, rather than any suitable one."""
         self.private = private
         """Whether the connection is encrypted."""
         self.target = ""
-        """The target for the audit log, where the path does not say it."""
+        """The audit target, if the path does not identify it."""
 
     def __str__(self) -> str:
-        """As tasks and the audit log keep it."""
+        """Format the caller as recorded in tasks and the audit log."""
         name = f"{self.principal.kind}:{self.principal.name}"
         return f"{name}@{self.via}" if self.via else name
 
     def allow(self, action: str, resources: Collection[str], doing: str) -> None:
-        """Return if the caller may do *action* to all of *resources*. By role it may: that was decided
-        before the call was read.
+        """Raise ForbiddenError unless the caller may perform *action* on all *resources*.
 
-        *doing* names the call in the error.
-
-        Raises:
-          ForbiddenError: it may not; says which rule decided. The denial is put on record.
+        The role was already checked before the request was read. *doing* names the call in the
+        error, which cites the deciding rule. A denial is audited.
         """
         from novacron.security.access.policy import decide
 

@@ -1,4 +1,4 @@
-"""Operations on all nodes at once. None waits longer than a second for those that do not answer."""
+"""Cluster-wide operations. They wait at most a second for unresponsive nodes."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ class Cluster(Group):
 
     @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read", answer="ClusterVms")
     async def vms(self, caller: Caller, request: ListAll) -> JsonObject:
-        """The machines of all nodes: `vms` are those of this node, as `GET /vms` has them, `elsewhere` those
-        of the others. `nodes` says which of these did not answer: their machines are as they were known last."""
+        """List the VMs of all nodes.
+
+        `vms` has this node's VMs, as in `GET /vms`, and `elsewhere` those of the other nodes.
+        `nodes` shows which nodes did not respond; their VMs have their last known values.
+        """
         own = list(self._orchestration.machines.list())
         others = self._orchestration.neighbours
         neighbours = await others.look() if request.fresh else others.known()
@@ -40,22 +43,32 @@ class Cluster(Group):
         answer="ReleasedName",
     )
     async def release_name(self, caller: Caller, request: OfVmName) -> JsonObject:
-        """Free the name of a VM whose node does not answer. Nothing is deleted: if the VM returns, it is a
-        duplicate, to be named as `NAME@NODE`."""
+        """Release the name of a VM whose node is unreachable.
+
+        Nothing is deleted: if the VM returns, its name is a duplicate and must be given as
+        `NAME@NODE`.
+        """
         return await self._orchestration.names.release(request.name)
 
     @operation("vm.recover", "POST /cluster/vms/{name}/recover")
     async def recover(self, caller: Caller, request: RecoverVm) -> JsonObject:
-        """Run a VM of a node that is down on this node, from a shared pool or from its replica here. Choose
-        the node with `/nodes/{node}/` before the path. Refused while the VM may be running elsewhere."""
+        """Start a failed node's VM on this node, from a shared pool or a local replica.
+
+        To choose the node, prefix the path with `/nodes/{node}/`. Refused while the VM may be
+        running elsewhere.
+        """
         failover = self._orchestration.failover
         id = await failover.stranded.identify(request.name)
         return self._started(await failover.recovery.submit(id, request, str(caller)))
 
     @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read", answer="LossForecast")
     async def forecast(self, caller: Caller, request: Nothing) -> JsonObject:
-        """For each node that is up: which of its VMs with fail-over would restart if it were lost now, by
-        the quorum and by the capacity, pools, images, bridges and placement rules of the other nodes."""
+        """Predict which fail-over VMs would restart if a node were lost now, for each node that is
+        up.
+
+        Considers the quorum and the other nodes' capacity, pools, images, bridges and placement
+        rules.
+        """
         state = self._services.state
         voters = (await state.describe())["voters"] if state and state.available else []
         serving = {
@@ -67,8 +80,11 @@ class Cluster(Group):
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
     async def tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
-        """The tasks of all nodes: `tasks` are those of this node, as `GET /tasks` has them, `elsewhere` those of
-        the others that answer, newest first."""
+        """List the tasks of all nodes, newest first.
+
+        `tasks` has this node's tasks, as in `GET /tasks`, and `elsewhere` those of the other
+        reachable nodes.
+        """
         orchestration = self._orchestration
         others, missing = await orchestration.forwarder.gather(
             "task.list", request, caller.principal
@@ -86,8 +102,10 @@ class Cluster(Group):
         "cluster.node.list", "GET /cluster/nodes", action="peers.read", answer="ClusterNodes"
     )
     async def nodes(self, caller: Caller, request: Nothing) -> JsonObject:
-        """Every node of the cluster as `GET /nodes` has it, with what its host has for machines, and who has a
-        session with it. One that does not answer is unknown, not dead: others may see it."""
+        """List all nodes as in `GET /nodes`, adding each host's capacity and its peers' sessions.
+
+        An unreachable node is reported as unknown, not dead: other nodes may still reach it.
+        """
         orchestration = self._orchestration
         neighbours = {one.node.id: one for one in await orchestration.neighbours.look()}
         own = await orchestration.host.status()
@@ -115,7 +133,7 @@ class Cluster(Group):
                 host = one.host._asdict() if one is not None and one.host is not None else {}
                 found |= _host(host) | {
                     "status": one.status if one is not None else "unknown",
-                    "why": one.why if one is not None else "it has just come",
+                    "why": one.why if one is not None else "the node has just joined",
                     "heard_at": one.heard_at if one is not None else None,
                     "vms": _counted(one.machines) if one is not None and host.get("sees") else None,
                 }
@@ -133,11 +151,14 @@ class Cluster(Group):
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}", answer="RemovedNode")
     async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
-        """Remove a node that is gone for good, on all nodes. One that answers any of them is refused; finding
-        that out may take some seconds. Its fail-over VMs restart on other nodes, and a spare node takes its
-        vote: at once if a voter is asked, else after ten minutes. If it starts again with a valid
-        certificate, it rejoins."""
-        # Here: no boot needs it.
+        """Remove a permanently lost node from the cluster.
+
+        Refused if any node can still reach it; that check may take several seconds. Its fail-over
+        VMs restart on other nodes, and a spare node replaces it as a voter: immediately if the
+        request is sent to a voter, otherwise after ten minutes. If it starts again with a valid
+        certificate, it rejoins.
+        """
+        # Imported lazily to keep boot fast.
         from novacron.orchestration.hosts.removal import remove_node
 
         orchestration, network = self._orchestration, self._services.network
@@ -148,7 +169,7 @@ class Cluster(Group):
         left = await remove_node(
             node, network, orchestration.neighbours, orchestration.failover.give_up
         )
-        # A forwarded call is only a peer's word, which must not free a vote.
+        # Only a peer vouches for a forwarded call, which is not enough to remove a voter.
         if self._services.state is not None and not caller.via:
             await self._services.state.confirm_removal(node.id)
         fates = orchestration.failover.recovery.node_removed(node.id)
@@ -159,14 +180,14 @@ class Cluster(Group):
 def _elsewhere(
     here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[JsonObject]
 ) -> list[JsonObject]:
-    """By name. A machine that moves is on two nodes for a moment, and shown once."""
+    """Return the VMs of other nodes, sorted by name. A migrating VM is listed only once."""
     found: dict[str, JsonObject] = {}
     for one in sorted(neighbours, key=lambda one: one.state == "answers"):
         for vm in one.machines:
             if vm["id"] in here:
                 continue
             if one.state != "answers":
-                why = f"{one.node.name} does not answer; it was {vm['state']} when that did"
+                why = f"{one.node.name} is unreachable; the VM's last known state was {vm['state']}"
                 vm = {**vm, "state": "unknown", "why": why}
             found[vm["id"]] = {**vm, "node": one.node.name}
     for vm in stranded:
@@ -205,7 +226,7 @@ _HOST = (
 
 
 def _host(host: Mapping[str, Any]) -> JsonObject:
-    """The figures of a host; null where it never reported any."""
+    """Return a host's capacity and status fields, with None for any it never reported."""
     return {name: host.get(name) for name in _HOST}
 
 

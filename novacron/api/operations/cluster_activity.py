@@ -25,8 +25,11 @@ class ClusterActivity(Group):
         lasts="wait",
     )
     async def events(self, caller: Caller, request: ReadClusterEvents) -> JsonObject:
-        """The events of all nodes, oldest first. Pass the answer's `cursor`, to any node, for the next ones. With
-        `wait`, the answer is held until there is one."""
+        """List the events of all nodes, oldest first.
+
+        To get later events, pass the response's `cursor` to any node. With `wait`, the request
+        blocks until an event occurs.
+        """
 
         async def local(caller: Caller, request: ReadEvents) -> JsonObject:
             await opened(self._services)
@@ -40,7 +43,7 @@ class ClusterActivity(Group):
         "cluster.alert.list", "GET /cluster/alerts", action="alert.read", answer="ClusterAlerts"
     )
     async def alerts(self, caller: Caller, request: ReadCluster) -> JsonObject:
-        """The firing and pending alerts of all nodes, and the state of their receivers."""
+        """List the firing and pending alerts of all nodes, and the state of their receivers."""
         reader = await self._reader(caller, request.node)
         return await reader.alerts(Alerts(self._services).all)
 
@@ -48,13 +51,15 @@ class ClusterActivity(Group):
         "cluster.audit.list", "GET /cluster/audit", action="audit.read", answer="ClusterAudit"
     )
     async def audit(self, caller: Caller, request: ReadClusterAudit) -> JsonObject:
-        """The audit records of all nodes, newest first. While `more` is true, pass the answer's `cursor`, to any
-        node, for older ones."""
+        """List the audit records of all nodes, newest first.
+
+        While `more` is true, pass the response's `cursor` to any node to get older records.
+        """
         reader = await self._reader(caller, request.node)
         return await reader.audit(request, Trust(self._services).audit)
 
     async def _reader(self, caller: Caller, only: str | None) -> ClusterReader:
-        # Here: no boot needs it.
+        # Imported lazily to keep boot fast.
         from novacron.api.cluster_reader import ClusterReader
 
         return await ClusterReader.open(self._services, caller, only)

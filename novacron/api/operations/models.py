@@ -20,23 +20,24 @@ class Models(Group):
 
     @operation("ml.list", "GET /models", action="ml.read", answer="MlModelList")
     async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The models of this node, with their versions."""
+        """List this node's ML models and their versions."""
         engine = await self._orchestration.learner.engine()
         return {"models": [await served.view() for served in engine.models]}
 
     @operation("ml.read", "GET /models/{model}", answer="MlModel")
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
-        """One model: how it does on this node, and the cards of all its versions or of one."""
+        """Get one ML model: its accuracy on this node, and the model cards of all versions or of
+        one."""
         return await (await self._served(request)).view(request.version)
 
     @operation("ml.train", "POST /models/{model}/train")
     async def train(self, caller: Caller, request: requests.TrainModel) -> JsonObject:
-        """Learn a new version from the first four fifths of the data, and judge it on the rest."""
+        """Train a new model version on the first 80 % of the data and evaluate it on the rest."""
         if request.traces and not caller.principal.role.allows(Role.ADMIN):
             raise ForbiddenError(
                 "training from traces is not allowed",
-                why="only an admin may have files of the node read",
-                remedy="leave out --traces to learn from the node's own links",
+                why="reading files on the node requires the admin role",
+                remedy="omit --traces to train on the node's own links",
             )
         return self._started(
             await self._orchestration.learner.train(request.model_dump(), str(caller))
@@ -44,7 +45,7 @@ class Models(Group):
 
     @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
     async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
-        """Use a version from now on, by default the newest, if it passes a test prediction."""
+        """Activate a model version, by default the newest, if it passes a test prediction."""
         served = await self._served(request)
         await served.promote(request.version)
         return await served.view()
@@ -53,7 +54,7 @@ class Models(Group):
         "ml.rollback", "POST /models/{model}/rollback", action="ml.promote", answer="MlModel"
     )
     async def rollback(self, caller: Caller, request: requests.OfModel) -> JsonObject:
-        """Use the version from before the last promotion."""
+        """Roll a model back to the version that was active before the last promotion."""
         served = await self._served(request)
         await served.rollback()
         return await served.view()

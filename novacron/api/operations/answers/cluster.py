@@ -1,4 +1,4 @@
-"""Answer records of the operations on all nodes."""
+"""Response records of cluster-wide operations."""
 
 from typing import Annotated, Literal
 
@@ -9,44 +9,46 @@ from novacron.api.operations.answers.machines import Task, VmSummary
 from novacron.api.operations.answers.node import MemberView
 
 Status = Literal["up", "unknown", "older"]
-_STATUS = "unknown: it does not answer this node. older: its release tells others nothing of its machines."
+_STATUS = (
+    "unknown: unreachable from this node. older: its release does not report its VMs to peers."
+)
 
 
 class NodeAnswer(Answer):
-    """Whether another node has answered."""
+    """Whether a peer responded."""
 
     node_id: str
     name: str
     status: Status = Field(description=_STATUS)
-    why: str = Field(description="Why nothing is known of it now; else empty.")
+    why: str = Field(description="Why the node's current state is unknown; otherwise empty.")
     heard_at: float | None = Field(
-        description="When it answered last, in seconds since the epoch; null: not since this node started."
+        description="Time of the node's last response, in seconds since the epoch; null if there was none since this node started."
     )
-    version: str | None = Field(description="Its release; null where it never said.")
+    version: str | None = Field(description="The node's release; null if never reported.")
 
 
 class MissingNode(Answer):
-    """A node whose part of the answer is missing."""
+    """A node whose data is missing from the response."""
 
     node_id: str
     name: str
     reason: Literal["unreachable", "older", "failed"] = Field(
-        description="older: its release cannot answer this. failed: it answered with an error."
+        description="older: the node's release does not support this request. failed: the node returned an error."
     )
     why: str
 
 
 MissingNodes = Annotated[
-    list[MissingNode], Field(description="The nodes that could not be asked; empty: all answered.")
+    list[MissingNode], Field(description="Nodes that could not be queried; empty if all responded.")
 ]
 
 
 class ClusterVms(Answer):
-    """The machines of a cluster."""
+    """The VMs of a cluster."""
 
-    vms: list[VmSummary] = Field(description="Those of the node that answers.")
+    vms: list[VmSummary] = Field(description="The VMs of the responding node.")
     elsewhere: list[VmSummary] = Field(
-        description="Those of all others. unknown: its node does not answer; the rest is as it was known last."
+        description="The VMs of all other nodes. If a node is unreachable, its VMs have the state unknown and their last known values."
     )
     nodes: list[NodeAnswer] = Field(description="The other nodes.")
 
@@ -54,110 +56,119 @@ class ClusterVms(Answer):
 class DistantTask(Task):
     """A task of another node."""
 
-    node: str = Field(description="Name of that node.")
+    node: str = Field(description="Name of the node that runs the task.")
 
 
 class ClusterTasks(Answer):
     """The tasks of a cluster."""
 
-    tasks: list[Task] = Field(description="Those of the node that answers.")
-    elsewhere: list[DistantTask] = Field(description="Those of all others that answer.")
+    tasks: list[Task] = Field(description="The tasks of the responding node.")
+    elsewhere: list[DistantTask] = Field(description="The tasks of all other reachable nodes.")
     missing_nodes: MissingNodes
 
 
 class CountedVms(Answer):
-    """How many machines a node has."""
+    """The number of VMs on a node."""
 
     running: int
     all: int
 
 
 class ClusterNode(MemberView):
-    """A node, and its host. Null: it never said."""
+    """A node and its host. Values that the node never reported are null."""
 
     status: Status = Field(description=_STATUS)
-    why: str = Field(description="Why it is not up; else empty.")
+    why: str = Field(description="Why the node is not up; otherwise empty.")
     heard_at: float | None = Field(
-        description="When it answered last, in seconds since the epoch; null for this node."
+        description="Time of the node's last response, in seconds since the epoch; null for this node."
     )
-    seen_by: list[str] = Field(description="Names of the nodes that have a session with it.")
-    not_seen_by: list[str] = Field(description="Names of those that have none.")
+    seen_by: list[str] = Field(description="Names of the nodes that have a session with this node.")
+    not_seen_by: list[str] = Field(
+        description="Names of the nodes that have no session with this node."
+    )
     vms: CountedVms | None
-    cordoned: bool | None = Field(description="Whether it takes no new machines.")
+    cordoned: bool | None = Field(
+        description="Whether the node is cordoned and accepts no new VMs."
+    )
     reason: str | None
-    until: float | None = Field(description="When the cordon ends by itself; null: it does not.")
-    memory_limit_bytes: int | None = Field(description="What machines may have of it together.")
-    memory_committed_bytes: int | None = Field(description="What those that run have.")
+    until: float | None = Field(description="When the cordon expires; null if it does not expire.")
+    memory_limit_bytes: int | None = Field(description="Total memory that running VMs may use.")
+    memory_committed_bytes: int | None = Field(description="Memory committed to running VMs.")
     cpus_limit: int | None
     cpus_committed: int | None
-    mode: str | None = Field(description="Its network mode.")
-    version: str | None = Field(description="Its release.")
+    mode: str | None = Field(description="The node's network mode.")
+    version: str | None = Field(description="The node's release.")
     labels: dict[str, str] | None
     cpus: int | None = Field(
         None, description="The host's CPUs; `cpus_limit` allows for overcommit."
     )
     memory_bytes: int | None = Field(None, description="The host's memory.")
     taken_vms: dict[str, str] = Field(
-        {}, description="Its machines that others have started since it is lost: name to node."
+        {},
+        description="VMs that failed over from this node since it was lost: VM name to new node.",
     )
     in_doubt: bool = Field(
         False,
-        description="Whether it fell silent together with half of the nodes or more: nothing is taken from it without a person's word, see `DELETE /cluster/nodes/{node}`.",
+        description="Whether the node became unreachable together with half of the nodes or more. Its VMs do not fail over until an operator confirms the loss; see `DELETE /cluster/nodes/{node}`.",
     )
 
 
 class ClusterNodes(Answer):
-    """The nodes of a cluster, the one that answers first."""
+    """The nodes of a cluster, starting with the responding node."""
 
     nodes: list[ClusterNode]
 
 
 class FormerHolder(Answer):
-    """A VM that had a name."""
+    """A VM that held the released name."""
 
     id: str
-    node: str = Field(description="Name of its node, which does not answer.")
+    node: str = Field(description="Name of the VM's node, which is unreachable.")
 
 
 class ReleasedName(Answer):
-    """A name that is free for another VM."""
+    """A VM name that was released for reuse."""
 
     name: str
     vms: list[FormerHolder]
 
 
 class VmFate(Answer):
-    """What becomes of a VM of a removed node."""
+    """The outcome for a VM of a removed node."""
 
     id: str
     name: str
     fate: Literal["restarts", "recoverable", "lost"] = Field(
-        description="restarts: on another node that has room. recoverable: by `vm.recover`."
+        description="restarts: the VM restarts on another node with capacity. recoverable: use `vm.recover`."
     )
-    why: str = Field(description="Why it is lost; else empty.")
+    why: str = Field(description="Why the VM is lost; otherwise empty.")
 
 
 class VmForecast(Answer):
-    """What the loss of its node would mean for a VM with fail-over."""
+    """The predicted outcome for a fail-over VM if its node were lost."""
 
     id: str
     name: str
-    restarts_on: str | None = Field(description="The node that would take it; null: none.")
-    why: str = Field(description="Why none would; else empty.")
+    restarts_on: str | None = Field(
+        description="The node that would restart the VM; null if none could."
+    )
+    why: str = Field(description="Why no node could restart the VM; otherwise empty.")
 
 
 class NodeLoss(Answer):
-    """What the loss of one node would mean."""
+    """The predicted effect of losing one node."""
 
     node_id: str
     name: str
     keeps_quorum: bool = Field(description="Whether the other voters would have a quorum.")
-    vms_without_failover: int = Field(description="These would wait for the node.")
-    vms: list[VmForecast] = Field(description="Its VMs with fail-over.")
+    vms_without_failover: int = Field(
+        description="Number of VMs that would stay down until the node returns."
+    )
+    vms: list[VmForecast] = Field(description="The node's VMs that have fail-over enabled.")
 
 
 class LossForecast(Answer):
-    """The loss of each node that is up, one at a time."""
+    """The predicted effect of losing each node that is up, one at a time."""
 
     nodes: list[NodeLoss]
 
@@ -167,31 +178,35 @@ class RemovedNode(Answer):
 
     node_id: str
     name: str
-    vms: list[str] = Field(description="Names of its VMs that no other node has taken over so far.")
-    fates: list[VmFate] = Field([], description="Those of them that the cluster has a record of.")
+    vms: list[str] = Field(
+        description="Names of the node's VMs that have not failed over to another node yet."
+    )
+    fates: list[VmFate] = Field(
+        [], description="The outcome for each of those VMs that the cluster has a record of."
+    )
 
 
 class ClusterBackupPart(Answer):
     """A part of a backup file."""
 
     id: str
-    size_bytes: int = Field(description="Of the whole file.")
+    size_bytes: int = Field(description="Size of the whole backup file.")
     records: int
-    data: str = Field(description="Base64.")
+    data: str = Field(description="The part's content, base64-encoded.")
 
 
 class ClusterBackupUpload(Answer):
-    """A backup file that is being sent."""
+    """A backup file upload in progress."""
 
     id: str
-    part_bytes: int = Field(description="The most that one request should carry, before base64.")
+    part_bytes: int = Field(description="Maximum bytes per request, before base64 encoding.")
 
 
 class ClusterRestore(Answer):
-    """What a restore has put back, or would."""
+    """The result of a cluster restore, or of its dry run."""
 
-    created: str = Field(description="When the backup was made.")
-    records: int = Field(description="In the backup.")
-    restored: dict[str, int] = Field(description="Numbers of records by collection.")
+    created: str = Field(description="When the backup was created.")
+    records: int = Field(description="Number of records in the backup.")
+    restored: dict[str, int] = Field(description="Number of restored records, by collection.")
     tokens_left_out: int = Field(description="API tokens that with_tokens would restore.")
     dry_run: bool

@@ -1,4 +1,4 @@
-"""Answer records with the events, alerts and audit records of all nodes."""
+"""Response records for the events, alerts and audit records of all nodes."""
 
 from pydantic import Field
 
@@ -9,17 +9,17 @@ from novacron.api.operations.answers.machines import EventView
 
 
 class _OnNode(Answer):
-    node: str = Field(description="The name of the node that reports it.")
+    node: str = Field(description="Name of the reporting node.")
     node_id: str
 
 
 class _Paged(Answer):
-    cursor: str = Field(description="Continues after this page, with the same filters.")
-    more: bool = Field(description="Whether the nodes that answered have more already.")
+    cursor: str = Field(description="Pass this with the same filters to get the next page.")
+    more: bool = Field(description="Whether the responding nodes have more results now.")
 
 
 class ClusterEvent(_OnNode, EventView):
-    """A change on one node. Each node numbers its own."""
+    """An event on one node. Event numbers are per node."""
 
 
 class ClusterEvents(_Paged):
@@ -37,17 +37,17 @@ class ClusterAlert(_OnNode, Alert):
 
 
 class ClusterAlertReceiver(_OnNode, AlertReceiver):
-    """Where one node sends its alerts."""
+    """An alert receiver of one node."""
 
 
 class ClusterAlertProblem(_OnNode):
-    """A rule that one node cannot use."""
+    """An alert rule that one node cannot use."""
 
     problem: str
 
 
 class ClusterAlerts(Answer):
-    """Alerts of all nodes: firing ones first, and among them the most severe."""
+    """Alerts of all nodes: firing before pending, then by descending severity."""
 
     alerts: list[ClusterAlert]
     receivers: list[ClusterAlertReceiver]
@@ -61,5 +61,5 @@ class ClusterAudit(_Paged):
     records: list[Object] = Field(
         description="As in `docs/guide/audit.md`, plus `node` and `node_id`, which the hash does not cover."
     )
-    damaged: list[str] = Field(description="Names of the nodes that left out damaged records.")
+    damaged: list[str] = Field(description="Names of the nodes that skipped corrupt records.")
     missing_nodes: MissingNodes

@@ -1,4 +1,4 @@
-"""Answer records of the checks of a host."""
+"""Response records of the host checks (`novacron doctor`)."""
 
 from typing import Literal
 
@@ -8,23 +8,25 @@ from novacron.api.operations.answers.answer import Answer
 
 
 class DoctorFinding(Answer):
-    """What one check found."""
+    """The result of one host check."""
 
     check: str = Field(description="Such as `kvm`, `pool local` or `bridge br0`.")
     status: Literal["ok", "skipped", "warning", "failed"] = Field(
         description="warning: VMs run, but slower or less safely. skipped: the check does not apply, or depends on one that failed."
     )
-    code: str = Field(description="Stable, such as `kvm.absent`; empty where the status is ok.")
+    code: str = Field(description="Stable code, such as `kvm.absent`; empty if the status is ok.")
     summary: str
     remedy: str = Field(description="What to do about a warning or failure.")
     commands: list[str] = Field(
-        description="Shell lines that go with the remedy, to run as root on the checked host."
+        description="Shell commands for the remedy, to run as root on the checked host."
     )
 
 
 class DoctorReport(Answer):
-    """The checks of one host."""
+    """The results of all checks on one host."""
 
-    node: str = Field(description="Name of the node that ran them.")
-    status: Literal["ok", "warning", "failed"] = Field(description="The worst of the findings.")
+    node: str = Field(description="Name of the node that ran the checks.")
+    status: Literal["ok", "warning", "failed"] = Field(
+        description="The worst status among the findings."
+    )
     findings: list[DoctorFinding]

@@ -1,4 +1,4 @@
-"""Answer records about links. Rates are bytes a second on the wire."""
+"""Response records for network links. Rates are bytes per second on the wire."""
 
 from typing import Literal
 
@@ -8,51 +8,61 @@ from novacron.api.operations.answers.answer import Answer
 
 
 class RateBand(Answer):
-    """The mean rate of the next 30 s under load; within the band four times out of five."""
+    """Predicted mean rate under load for the next 30 s, as an 80 % prediction interval."""
 
-    low_bps: float = Field(description="10 % quantile: what promises are made on.")
-    median_bps: float = Field(description="What plans are made on.")
+    low_bps: float = Field(description="10 % quantile, used for guarantees.")
+    median_bps: float = Field(description="Median, used for planning.")
     high_bps: float = Field(description="90 % quantile.")
 
 
 class LinkSample(Answer):
-    """A second in which the link was full."""
+    """A one-second sample taken while the link was saturated."""
 
     at: int = Field(description="Seconds since the epoch.")
-    rate_bps: float = Field(description="Bytes that were acknowledged.")
+    rate_bps: float = Field(description="Acknowledged bytes per second.")
     low_bps: float | None = Field(description="10 % quantile, as predicted a second before.")
-    high_bps: float | None = Field(description="90 % quantile, likewise.")
+    high_bps: float | None = Field(description="90 % quantile, as predicted a second before.")
 
 
 class LinkFlow(Answer):
-    """Something that this node sends on the link."""
+    """A transfer or migration that this node is sending over the link."""
 
-    kind: Literal["transfer", "move"] = Field(description="Files, or a virtual machine.")
-    name: str = Field(description="The transfer's id, or the machine's name.")
-    rate_bps: float = Field(description="Over the last five seconds.")
-    held_bps: int = Field(description="Its limit for the sake of deadlines and floors; 0: none.")
-    floor_bps: int = Field(description="What others leave to it; 0: no floor.")
+    kind: Literal["transfer", "move"] = Field(description="transfer: files. move: a VM migration.")
+    name: str = Field(description="The transfer's id, or the VM's name.")
+    rate_bps: float = Field(description="Rate over the last five seconds.")
+    held_bps: int = Field(
+        description="Rate limit imposed to meet deadlines and minimum rates; 0 if none."
+    )
+    floor_bps: int = Field(
+        description="Minimum rate that other flows leave to this flow; 0 if none."
+    )
     deadline_at: float | None = Field(description="Seconds since the epoch.")
 
 
 class PredictedLink(Answer):
-    """The way from this node to another."""
+    """The network link from this node to a peer."""
 
-    peer: str = Field(description="The other node's id.")
-    name: str = Field(description="Its name, or the beginning of its id.")
+    peer: str = Field(description="The peer's node id.")
+    name: str = Field(description="The peer's name, or a prefix of its id.")
     state: Literal["full", "sending", "idle"] = Field(
-        description="full: the link was the limit in the last second; sending: the sender was."
+        description="The bottleneck in the last second. full: the link. sending: the sender."
     )
     rate_bps: float = Field(description="Bytes sent and acknowledged in the last second.")
-    measured_at: int | None = Field(description="When it was last full; seconds since the epoch.")
-    band: RateBand | None = Field(description="Null until it has been full.")
-    expert: str | None = Field(description="What predicts it.")
-    why: str = Field(description="Why that one, or why none.")
-    flows: list[LinkFlow] = Field(description="Empty for a token that is narrowed.")
-    history: list[LinkSample] = Field(description="The oldest first.")
+    measured_at: int | None = Field(
+        description="When the link was last saturated, in seconds since the epoch."
+    )
+    band: RateBand | None = Field(
+        description="Predicted rate; null until the link has been saturated."
+    )
+    expert: str | None = Field(description="The predictor in use for this link.")
+    why: str = Field(description="Why this predictor was chosen, or why there is none.")
+    flows: list[LinkFlow] = Field(
+        description="Active flows; empty for a token restricted to specific resources."
+    )
+    history: list[LinkSample] = Field(description="Rate samples, oldest first.")
 
 
 class LinkList(Answer):
-    """Links that are open or have been full."""
+    """Links that are open or were saturated in the past."""
 
-    links: list[PredictedLink] = Field(description="By name.")
+    links: list[PredictedLink] = Field(description="Sorted by name.")

@@ -1,4 +1,4 @@
-"""Answer records of the operations on machines, images and tasks."""
+"""Response records of VM, image and task operations."""
 
 from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
@@ -9,7 +9,7 @@ from novacron.vm.settings import SETTINGS
 
 
 class PublishedPortView(Answer):
-    """A port of the guest that this host answers for."""
+    """A guest port that is forwarded from this host."""
 
     protocol: Literal["tcp", "udp"]
     host_address: str
@@ -18,22 +18,28 @@ class PublishedPortView(Answer):
 
 
 class ReplicaView(Answer):
-    """The copy of a machine's disks on another node."""
+    """The replica of a VM's disks on another node."""
 
-    node: str | None = Field(description="Name of that node; null: no copy is whole yet.")
-    copied_at: float | None = Field(description="As of when it is; seconds since the epoch.")
-    sent_bytes: int = Field(description="What the last round took.")
-    why: str = Field(description="Why it falls behind; else empty.")
+    node: str | None = Field(
+        description="Name of the node that holds the replica; null until a replica is complete."
+    )
+    copied_at: float | None = Field(
+        description="Point in time of the replica's data, in seconds since the epoch."
+    )
+    sent_bytes: int = Field(description="Bytes sent in the last replication round.")
+    why: str = Field(description="Why replication is lagging; otherwise empty.")
 
 
 class HeldReplica(Answer):
-    """A replica, as the node that holds it has it."""
+    """A replica stored on this node."""
 
-    id: str = Field(description="The id of its machine.")
-    name: str = Field(description="The name of its machine.")
-    source: str = Field(description="Name of the node that sent it.")
-    copied_at: float = Field(description="As of when it is; seconds since the epoch.")
-    used_bytes: int = Field(description="What it takes of the pools.")
+    id: str = Field(description="Id of the replicated VM.")
+    name: str = Field(description="Name of the replicated VM.")
+    source: str = Field(description="Name of the source node.")
+    copied_at: float = Field(
+        description="Point in time of the replica's data, in seconds since the epoch."
+    )
+    used_bytes: int = Field(description="Space used in the storage pools.")
 
 
 class ReplicaList(Answer):
@@ -43,7 +49,7 @@ class ReplicaList(Answer):
 
 
 def _settings(model: str, *, listed: bool) -> type[Answer]:
-    """The fields of the VM's settings that a list shows, or of the others."""
+    """Build a model of the VM settings that lists show (*listed*), or of the remaining ones."""
     fields: dict[str, Any] = {}
     for name, one in SETTINGS.items():
         if one.setting.listed != listed:
@@ -68,10 +74,10 @@ else:
 
 
 class VmSummary(_ListedSettings):
-    """A virtual machine in short."""
+    """Summary of a VM."""
 
-    id: str = Field(description="Never changes.")
-    name: str = Field(description="Unique on this node.")
+    id: str = Field(description="The VM's permanent id.")
+    name: str = Field(description="The VM's name, unique on this node.")
     state: Literal[
         "creating",
         "starting",
@@ -83,89 +89,108 @@ class VmSummary(_ListedSettings):
         "unresponsive",
         "unknown",
     ] = Field(
-        description="What it is doing. unresponsive: it runs, and its QEMU does not answer. unknown: it is on another node, which does not answer."
+        description="The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable."
     )
-    why: str = Field(description="Why it is in this state, where that is worth a word; else empty.")
-    image: str | None = Field(description="Name of the image it was created from.")
-    addresses: list[str] = Field(description="IP addresses of the guest, as far as known.")
+    why: str = Field(description="Why the VM is in this state, if notable; otherwise empty.")
+    image: str | None = Field(description="Name of the image that the VM was created from.")
+    addresses: list[str] = Field(description="Known IP addresses of the guest.")
     publish: list[PublishedPortView] = Field(
-        description="Ports of the guest that this host answers for."
+        description="Guest ports that are forwarded from this host."
     )
-    uptime_seconds: float | None = Field(description="Null unless it runs.")
-    started_at: float | None = Field(description="Seconds since the epoch; null unless it runs.")
-    pid: int | None = Field(description="Process id of its QEMU; null unless it runs.")
-    accelerator: str | None = Field(description="kvm, or tcg for emulation; null unless it runs.")
-    wanted: Literal["running", "stopped"] = Field(description="What its operator asked for last.")
+    uptime_seconds: float | None = Field(description="Null unless the VM is running.")
+    started_at: float | None = Field(
+        description="Seconds since the epoch; null unless the VM is running."
+    )
+    pid: int | None = Field(description="QEMU's process id; null unless the VM is running.")
+    accelerator: str | None = Field(
+        description="kvm, or tcg for emulation; null unless the VM is running."
+    )
+    wanted: Literal["running", "stopped"] = Field(
+        description="The desired state, as last requested by an operator."
+    )
     restart_needed: bool = Field(
-        False, description="Whether a change to it waits for the next start."
+        False, description="Whether a settings change takes effect only at the next start."
     )
     exposed: str = Field(
         "",
-        description="Why no other node would start it now, although on_node_loss is restart; else empty.",
+        description="Why the VM could not fail over now although on_node_loss is restart; otherwise empty.",
     )
     replicate_seconds: int | None = Field(
-        None, description="How often its disks are copied to another node; null: never."
+        None,
+        description="Interval at which the VM's disks are replicated to another node; null if disabled.",
     )
-    replica: ReplicaView | None = Field(None, description="Null: it is to have none.")
+    replica: ReplicaView | None = Field(
+        None, description="Replication status; null if replication is disabled."
+    )
     taken_from: str | None = Field(
-        None, description="Name of the lost node that this one has taken it from."
+        None, description="Name of the lost node that the VM failed over from."
     )
-    taken_at: float | None = Field(None, description="When; seconds since the epoch.")
+    taken_at: float | None = Field(
+        None, description="Time of the fail-over, in seconds since the epoch."
+    )
     taken_replica_at: float | None = Field(
-        None, description="As of when its disks were, if it went on from a replica then."
+        None,
+        description="Point in time of the replica's data, if the VM failed over from a replica.",
     )
     created_at: float = Field(description="Seconds since the epoch.")
-    restarts: int = Field(description="By the node, since its operator started it.")
-    last_exit: str | None = Field(description="How it ended last, in a sentence.")
-    cpu_percent: float | None = Field(None, description="Recent use; 100 is one processor.")
-    node: str = Field("", description="Name of the node that it is on.")
+    restarts: int = Field(description="Automatic restarts since an operator last started the VM.")
+    last_exit: str | None = Field(description="Description of how the VM last exited.")
+    cpu_percent: float | None = Field(None, description="Recent CPU usage; 100 is one CPU.")
+    node: str = Field("", description="Name of the VM's node.")
     stranded: bool = Field(
-        False, description="Whether no running node has it; `why` then says what it waits for."
+        False,
+        description="Whether no running node hosts the VM; `why` then says what recovery is waiting for.",
     )
     pending_rollback: str = Field(
-        "", description="The failed task that is not rolled back yet, and why; else empty."
+        "", description="The failed task that is not rolled back yet, and why; otherwise empty."
     )
 
 
 class DiskView(Answer):
-    """A disk of a machine."""
+    """A disk of a VM."""
 
     name: str = Field(description="Also the serial number that the guest sees.")
-    kind: Literal["disk", "cdrom", "seed"] = Field(description="seed: what cloud-init reads.")
+    kind: Literal["disk", "cdrom", "seed"] = Field(description="seed: the cloud-init data disk.")
     pool: str
-    size_bytes: int = Field(description="What the guest sees.")
-    used_bytes: int = Field(description="What it takes of the pool.")
+    size_bytes: int = Field(description="Virtual size, as seen by the guest.")
+    used_bytes: int = Field(description="Space used in the storage pool.")
     format: Literal["qcow2", "raw"]
-    image: str | None = Field(description="Id of the image that it stands on or shows.")
+    image: str | None = Field(description="Id of the disk's backing image, or of the attached ISO.")
 
 
 class NicView(Answer):
-    """A network card of a machine."""
+    """A NIC of a VM."""
 
-    kind: Literal["user", "bridge"] = Field(description="user: a network behind this host.")
+    kind: Literal["user", "bridge"] = Field(
+        description="user: user-mode networking, with NAT through this host."
+    )
     bridge: str | None
     mac: str
 
 
 class SnapshotView(Answer):
-    """A state that a machine can return to."""
+    """A snapshot of a VM."""
 
     name: str
     created_at: float = Field(description="Seconds since the epoch.")
-    memory: bool = Field(description="Whether it returns running, as it was.")
+    memory: bool = Field(
+        description="Whether the snapshot includes RAM, so that the VM is restored running."
+    )
     size_bytes: int
-    current: bool = Field(description="Whether the machine's disks stand on it.")
+    current: bool = Field(
+        description="Whether the VM's disks are currently based on this snapshot."
+    )
 
 
 class Sockets(Answer):
-    """Unix sockets of a running machine on this host."""
+    """Unix sockets of a running VM on this host."""
 
-    monitor: str | None = Field(description="A QMP monitor of your own.")
-    screen: str | None = Field(description="VNC.")
+    monitor: str | None = Field(description="A QMP monitor socket for the operator's own use.")
+    screen: str | None = Field(description="The VNC socket.")
 
 
 class Vm(VmSummary, _OtherSettings):
-    """A virtual machine, whole."""
+    """Full details of a VM."""
 
     disks: list[DiskView]
     nics: list[NicView]
@@ -174,31 +199,31 @@ class Vm(VmSummary, _OtherSettings):
         "",
         description="QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it.",
     )
-    kernel: str | None = Field(description="Id of the image that is started directly.")
-    initrd: str | None = Field(description="Id of the image with its initial file system.")
+    kernel: str | None = Field(description="Id of the kernel image for direct boot.")
+    initrd: str | None = Field(description="Id of the initrd image.")
     possible_loss_seconds: float | None = Field(
         None,
-        description="The age of its replica: what it wrote in that time would be lost with its node.",
+        description="Age of the VM's replica: writes made in this time would be lost if the node failed.",
     )
-    console_log: str = Field(description="File on this host with what the serial console showed.")
+    console_log: str = Field(description="Path of the serial console log on this host.")
     sockets: Sockets
 
 
 class VmList(Answer):
-    """The machines of a node."""
+    """The VMs of a node."""
 
     vms: list[VmSummary]
 
 
 class TaskProgress(Answer):
-    """How far a task is."""
+    """The progress of a task."""
 
     done: int
-    total: int = Field(description="0: nobody can tell.")
+    total: int = Field(description="0 if unknown.")
     unit: str = Field(description="bytes, steps or empty.")
-    text: str = Field(description="What it is doing.")
-    per_second: float = Field(description="How much of it a second; 0: nobody can tell.")
-    seconds_left: float | None = Field(description="Until it is through; null: nobody can tell.")
+    text: str = Field(description="The task's current step.")
+    per_second: float = Field(description="Units per second; 0 if unknown.")
+    seconds_left: float | None = Field(description="Estimated time remaining; null if unknown.")
 
 
 class TaskError(Answer):
@@ -207,29 +232,31 @@ class TaskError(Answer):
     what: str
     why: str
     remedy: str
-    code: str = Field(description="Stable; what programs decide on.")
+    code: str = Field(description="Stable error code, for use by programs.")
 
 
 class Task(Answer):
-    """Work that goes on after the call that asked for it."""
+    """An asynchronous operation that continues after the request has returned."""
 
     id: str
     kind: str = Field(description="vm.create, image.import, …")
-    subject: str = Field(description="Name of the machine or image.")
+    subject: str = Field(description="Name of the VM or image.")
     state: Literal["waiting", "running", "done", "failed", "cancelled"]
-    version: int = Field(description="Grows with each change; to wait for the next.")
+    version: int = Field(
+        description="Increases with each change; use it to wait for the next change."
+    )
     progress: TaskProgress
-    created_at: float = Field(description="Seconds since the epoch, as all times.")
+    created_at: float = Field(description="Seconds since the epoch, like all task times.")
     started_at: float | None
     finished_at: float | None
     attempts: int
-    caller: str = Field(description="Who asked for it, as in the audit log.")
+    caller: str = Field(description="Who submitted the task, as named in the audit log.")
     error: TaskError | None
-    result: dict[str, Any] = Field(description="What came of it, once it is done.")
+    result: dict[str, Any] = Field(description="The task's result, once it is done.")
 
 
 class TaskStarted(Answer):
-    """A task that goes on; `GET /tasks/{task}` says how far it is."""
+    """A submitted task; poll `GET /tasks/{task}` for its progress."""
 
     task: Task
 
@@ -241,19 +268,19 @@ class TaskList(Answer):
 
 
 class Image(Answer):
-    """A file that machines start from."""
+    """A disk image, ISO, kernel or initrd that VMs start from."""
 
     id: str
     name: str
-    kind: Literal["disk", "iso", "boot"] = Field(description="boot: a kernel or initial system.")
+    kind: Literal["disk", "iso", "boot"] = Field(description="boot: a kernel or initrd.")
     pool: str
     format: Literal["qcow2", "raw"]
-    size_bytes: int = Field(description="The size of the disk in the image.")
+    size_bytes: int = Field(description="Virtual size of the disk in the image.")
     file_bytes: int = Field(description="The size of the file.")
     sha256: str = Field(description="The hash of the file as it was imported.")
     created_at: float = Field(description="Seconds since the epoch.")
-    source: str = Field(description="File name or URL it came from, without credentials.")
-    used_by: list[str] = Field(description="Names of the machines that need it.")
+    source: str = Field(description="Source file name or URL, without credentials.")
+    used_by: list[str] = Field(description="Names of the VMs that use the image.")
 
 
 class ImageList(Answer):
@@ -263,21 +290,25 @@ class ImageList(Answer):
 
 
 class ImageCopy(Answer):
-    """A file with an image's content."""
+    """One stored copy of an image."""
 
     id: str
     pool: str
-    shared: bool = Field(description="Whether its pool is shared.")
+    shared: bool = Field(description="Whether the copy's storage pool is shared.")
     nodes: list[str] = Field(description="Names of the nodes that use this file.")
 
 
 class ClusterImage(Image):
-    """All copies of one content under one name. `id` and `pool` are those of one copy: this node's, if any."""
+    """An image with all its copies. `id` and `pool` refer to one copy: this node's, if it has one."""
 
-    reference: str = Field(description="Its name; NAME@NODE or its id if that is ambiguous.")
+    reference: str = Field(
+        description="The image's name; NAME@NODE or its id if the name is ambiguous."
+    )
     nodes: list[str] = Field(description="Names of the nodes that have a copy.")
     copies: list[ImageCopy]
-    uses: list[str] = Field(description="VMs, replicas and trash entries, each with its node.")
+    uses: list[str] = Field(
+        description="VMs, replicas and trash entries that use the image, each with its node."
+    )
 
 
 class ClusterImageList(Answer):
@@ -287,148 +318,160 @@ class ClusterImageList(Answer):
 
 
 class Deleted(Answer):
-    """What is gone."""
+    """The result of a deletion."""
 
-    deleted: str = Field(description="Its id.")
+    deleted: str = Field(description="Id of the deleted object.")
 
 
 class Pool(Answer):
-    """A directory that images and disks lie in."""
+    """A storage pool: a directory that holds images and disks."""
 
     name: str
     path: str
-    shared: bool = Field(description="Whether all nodes mount it.")
+    shared: bool = Field(description="Whether all nodes mount the pool.")
     state: str = Field(description="available; absent: not mounted; new: empty and never used.")
-    id: str | None = Field(description="The identity that the node expects in it.")
-    size_bytes: int | None = Field(description="Null while it is absent.")
-    free_bytes: int | None = Field(description="Null while it is absent.")
-    why: str = Field(description="Why it cannot be used; else empty.")
+    id: str | None = Field(
+        description="The pool id that the node expects to find in the directory."
+    )
+    size_bytes: int | None = Field(description="Null while the pool is absent.")
+    free_bytes: int | None = Field(description="Null while the pool is absent.")
+    why: str = Field(description="Why the pool is unusable; otherwise empty.")
     nodes: list[str] = Field(
-        [], description="In a list: the nodes that have a pool of this identity."
+        [], description="In lists only: the nodes that have a pool with this id."
     )
 
 
 class PoolList(Answer):
-    """The pools of a node."""
+    """The storage pools of a node."""
 
     pools: list[Pool]
 
 
 class EventView(Answer):
-    """A change."""
+    """An event: a change to a VM, image, task or node."""
 
     number: int
     time: float = Field(description="Seconds since the epoch.")
     kind: Literal["vm", "image", "task", "node"]
-    subject: str = Field(description="Id of what changed.")
+    subject: str = Field(description="Id of the object that changed.")
     name: str
-    data: dict[str, Any] = Field(description="What is so now.")
+    data: dict[str, Any] = Field(description="The object's new state.")
 
 
 class EventList(Answer):
-    """What changed, oldest first."""
+    """Events, oldest first."""
 
     events: list[EventView]
-    next: int = Field(description="What to give as `after` the next time.")
-    lost: bool = Field(description="Whether the node no longer has all that came after the number.")
+    next: int = Field(description="Pass this as `after` in the next request.")
+    lost: bool = Field(
+        description="Whether some events after the requested number are no longer available."
+    )
 
 
 class Executed(Answer):
-    """How a command in the guest ended."""
+    """The result of a command run in the guest."""
 
     exit_code: int | None
     stdout: str
     stderr: str
-    truncated: bool = Field(description="Whether it said more than is kept.")
+    truncated: bool = Field(description="Whether the output was truncated.")
 
 
 class ConsoleLog(Answer):
-    """The end of what a serial console showed."""
+    """The tail of a VM's serial console log."""
 
     text: str
 
 
 class UsageSample(Answer):
-    """Means over one step. Null: it was not measured."""
+    """Resource usage averaged over one step. Values that were not measured are null."""
 
-    at: int = Field(description="When the step began; seconds since the epoch.")
-    cpu_percent: float | None = Field(description="Processor use; 100 is one processor.")
+    at: int = Field(description="Start of the step, in seconds since the epoch.")
+    cpu_percent: float | None = Field(description="CPU usage; 100 is one CPU.")
     memory_bytes: float | None = Field(description="Host memory in use.")
-    read_bps: float | None = Field(description="Bytes a second from disks.")
-    written_bps: float | None = Field(description="Bytes a second to disks.")
-    received_bps: float | None = Field(description="Bytes a second from the network.")
-    sent_bps: float | None = Field(description="Bytes a second to the network.")
+    read_bps: float | None = Field(description="Bytes per second read from disks.")
+    written_bps: float | None = Field(description="Bytes per second written to disks.")
+    received_bps: float | None = Field(description="Bytes per second received from the network.")
+    sent_bps: float | None = Field(description="Bytes per second sent to the network.")
 
 
 class UsageHistory(Answer):
-    """What a host or a machine has used."""
+    """The resource usage history of a host or VM."""
 
     start: int = Field(description="The time of the first step; seconds since the epoch.")
-    end: int = Field(description="Start of its last step, which goes on.")
+    end: int = Field(description="Start of the last step, which is still in progress.")
     step_seconds: int
-    samples: list[UsageSample] = Field(description="Oldest first; none for when it did not run.")
+    samples: list[UsageSample] = Field(
+        description="Oldest first; periods when the host or VM was not running have no samples."
+    )
 
 
 class MoveCheck(Answer):
-    """What another node has for a machine."""
+    """One compatibility check of a migration's destination node."""
 
     part: str = Field(description="node, processor, memory, disks or network.")
-    text: str = Field(description="What there is; empty where it does not fit.")
+    text: str = Field(description="What the destination provides; empty if the check failed.")
     fits: bool
-    what: str = Field(description="What does not fit; else empty.")
+    what: str = Field(description="The incompatibility; empty if the check passed.")
     why: str
     remedy: str
 
 
 class MovePlan(Answer):
-    """What moving a machine to another node would mean."""
+    """Feasibility and estimates for migrating a VM to another node."""
 
     vm: str
-    node: str = Field(description="Name of the other node.")
-    live: bool = Field(description="Whether it would go on running.")
-    fits: bool = Field(description="Whether it can go there.")
+    node: str = Field(description="Name of the destination node.")
+    live: bool = Field(description="Whether the migration would be live.")
+    fits: bool = Field(description="Whether the VM can migrate to the destination.")
     checks: list[MoveCheck]
     memory_bytes: int = Field(
-        description="Memory to send, at most; changed pages go again; 0: it does not run."
+        description="Upper bound of the RAM to send, not counting resent dirty pages; 0 if the VM is not running."
     )
-    disk_bytes: int = Field(description="The space that its disks take here.")
-    snapshot_bytes: int = Field(description="The size of its snapshots.")
-    image_bytes: int = Field(description="The size of the images that the other node needs first.")
+    disk_bytes: int = Field(description="Space that the VM's disks use on the source.")
+    snapshot_bytes: int = Field(description="Size of the VM's snapshots.")
+    image_bytes: int = Field(
+        description="Size of the images that must be copied to the destination first."
+    )
     link_bytes_per_second: float | None = Field(
-        description="The current rate to the other node. This and the next fields are null if it does not fit."
+        description="Current rate to the destination. This and the following fields are null if `fits` is false."
     )
     written_bytes_per_second: float | None = Field(
-        description="The rate at which the guest changes its memory."
+        description="The rate at which the guest dirties its memory."
     )
     seconds: float | None = Field(
-        description="The expected duration. Null also where the guest writes faster than the link carries."
+        description="Expected duration. Also null if the guest dirties memory faster than the link can send it."
     )
-    downtime_seconds: float | None = Field(description="How long the guest would stand still.")
-    seconds_low: float | None = Field(None, description="The duration at best.")
+    downtime_seconds: float | None = Field(description="Expected downtime.")
+    seconds_low: float | None = Field(None, description="Best-case duration.")
     seconds_high: float | None = Field(
-        None, description="At worst; null also where it may not end."
+        None, description="Worst-case duration; also null if the migration may not converge."
     )
-    wire_bytes: int = Field(0, description="What all of it is expected to come to, compressed.")
+    wire_bytes: int = Field(0, description="Expected total bytes on the wire, after compression.")
     link_predicted: bool = Field(
-        False, description="Whether the link is predicted from samples, or was tried for a moment."
+        False,
+        description="Whether the link rate was predicted from samples rather than briefly probed.",
     )
     promised: bool | None = Field(
-        None, description="Whether deadline and floor hold at worst; null where none was given."
+        None,
+        description="Whether the deadline and minimum rate are met in the worst case; null if neither was given.",
     )
 
 
 class PlannedMove(Answer):
-    """Where a machine would go."""
+    """The planned destination of one VM."""
 
     vm: str
-    node: str | None = Field(description="Null: no node can take it.")
-    why: str = Field(description="Why none can; else empty.")
-    seconds_low: float | None = Field(None, description="The duration of its move at best.")
-    seconds_high: float | None = Field(None, description="At worst, if its guest writes little.")
+    node: str | None = Field(description="The destination node; null if no node can host the VM.")
+    why: str = Field(description="Why no node can host the VM; otherwise empty.")
+    seconds_low: float | None = Field(None, description="Best-case duration of the migration.")
+    seconds_high: float | None = Field(
+        None, description="Worst-case duration, if the guest dirties little memory."
+    )
 
 
 class DrainPlan(Answer):
-    """Where the machines of a node would go."""
+    """The migrations that draining a node would perform."""
 
     moves: list[PlannedMove]
 
@@ -436,25 +479,26 @@ class DrainPlan(Answer):
 class Qemu(Answer):
     """The QEMU of a host."""
 
-    version: str | None = Field(description="Null where there is none that will do.")
+    version: str | None = Field(description="Null if no usable QEMU is installed.")
     path: str | None
     accelerator: str | None = Field(description="kvm, or tcg for emulation.")
-    why: str = Field(description="Why this accelerator, or why there is no QEMU.")
+    why: str = Field(description="Why this accelerator was chosen, or why no QEMU is usable.")
 
 
 class Capacity(Answer):
-    """What a host has for machines, and what they were promised."""
+    """A host's capacity for VMs, and how much of it is committed."""
 
-    cordoned: bool = Field(description="Whether it takes no new machines.")
+    cordoned: bool = Field(description="Whether the node is cordoned and accepts no new VMs.")
     reason: str
     until: float | None = Field(
-        None, description="When that ends by itself, in seconds since the epoch; null: it does not."
+        None,
+        description="When the cordon expires, in seconds since the epoch; null if it does not expire.",
     )
     memory_bytes: int = Field(description="The host's memory.")
     memory_committed_bytes: int = Field(
-        description="Taken by running machines and by moves under way."
+        description="Memory committed to running VMs and to migrations in progress."
     )
-    memory_limit_bytes: int = Field(description="What those that run may have together.")
+    memory_limit_bytes: int = Field(description="Total memory that running VMs may use.")
     cpus: int
     cpus_committed: int
     cpus_limit: int

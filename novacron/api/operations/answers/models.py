@@ -1,4 +1,4 @@
-"""The models of the ML engine."""
+"""Response records for the models of the ML engine."""
 
 from typing import Literal
 
@@ -8,39 +8,43 @@ from novacron.api.operations.answers.answer import Answer, Object
 
 
 class MlQuality(Answer):
-    """How a model did on this node lately; null: not known."""
+    """A model's recent accuracy on this node. Unknown values are null."""
 
     samples: int
     loss: float | None
     simple_loss: float | None = Field(
-        description="The loss of the best simple rule, on the same samples."
+        description="Loss of the best baseline heuristic on the same samples."
     )
-    coverage: float | None = Field(description="Share of them within the band from 10 to 90 %.")
+    coverage: float | None = Field(
+        description="Fraction of samples between the predicted 10 % and 90 % quantiles."
+    )
     latency_seconds: float | None
 
 
 class MlVersion(Answer):
     """One version of a model."""
 
-    version: str = Field(description="A number, or shipped.")
-    card: Object = Field(description="Its data, licence, date, figures and sha256.")
-    problem: str = Field(description="Why it cannot be used; else empty.")
+    version: str = Field(description="A version number, or `shipped` for the bundled version.")
+    card: Object = Field(
+        description="The model card: training data, licence, date, metrics and sha256."
+    )
+    problem: str = Field(description="Why the version is unusable; otherwise empty.")
 
 
 class MlModel(Answer):
-    """A model of a node."""
+    """An ML model on a node."""
 
     name: str
-    version: str | None = Field(description="The one in use; null: none is sound.")
+    version: str | None = Field(description="The version in use; null if no version is usable.")
     state: Literal["active", "drifted", "missing"] = Field(
-        description="Unless it is active, simple rules stand in."
+        description="Unless the model is active, heuristics are used instead."
     )
-    why: str = Field(description="What is wrong; else empty.")
+    why: str = Field(description="Why the model is not active; otherwise empty.")
     quality: MlQuality
-    versions: list[MlVersion] = Field(description="The oldest first.")
+    versions: list[MlVersion] = Field(description="The model's versions, oldest first.")
 
 
 class MlModelList(Answer):
-    """The models of a node."""
+    """The ML models of a node."""
 
     models: list[MlModel]

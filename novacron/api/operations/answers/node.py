@@ -1,4 +1,4 @@
-"""Answer records of the operations on the node itself."""
+"""Response records of operations on the node itself."""
 
 from typing import Any, Literal
 
@@ -10,7 +10,7 @@ State = Literal["healthy", "degraded", "unhealthy", "unknown"]
 
 
 class NodeStatus(Answer):
-    """How a node is."""
+    """The status of a node."""
 
     node_id: str
     boot_id: str = Field(description="The id of this boot.")
@@ -19,19 +19,21 @@ class NodeStatus(Answer):
     state: str = Field(description="starting, ready, degraded, stopping or failed.")
     started: Moment
     uptime_seconds: float
-    ready_seconds: float | None = Field(description="From its start to READY.")
-    addresses: dict[str, str] = Field(description="Where it listens, by what for.")
-    degraded: list[Object] = Field(description="Components that it runs without, and why.")
+    ready_seconds: float | None = Field(description="Time from process start to READY.")
+    addresses: dict[str, str] = Field(description="Listen addresses, by service.")
+    degraded: list[Object] = Field(
+        description="Components that the node is running without, and why."
+    )
     warnings: list[str]
-    components: dict[str, int] = Field(description="How many there are in each state.")
+    components: dict[str, int] = Field(description="Number of components in each state.")
     vms: Object | None = Field(
         None,
-        description="How many virtual machines there are in each state, and what runs them; null until that is known.",
+        description="Number of VMs in each state, and the hypervisor in use; null until known.",
     )
 
 
 class Version(Answer):
-    """A release."""
+    """The software versions of a node."""
 
     version: str
     python: str
@@ -40,16 +42,16 @@ class Version(Answer):
 
 
 class CallerView(Answer):
-    """Who asked."""
+    """The authenticated caller."""
 
     kind: str = Field(description="token or certificate.")
-    name: str = Field(description="The token's id, or the node's.")
+    name: str = Field(description="The token id or node id.")
     role: str
-    resources: list[str] = Field(description="What it is narrowed to.")
+    resources: list[str] = Field(description="The resources that the caller is restricted to.")
 
 
 class HealthView(Answer):
-    """How well a component is."""
+    """The health of a component."""
 
     state: State
     message: str
@@ -57,7 +59,7 @@ class HealthView(Answer):
 
 
 class NodeHealth(Answer):
-    """How well a node is: as its worst component."""
+    """The health of a node, which is that of its least healthy component."""
 
     state: State
     depth: str
@@ -65,7 +67,7 @@ class NodeHealth(Answer):
 
 
 class ComponentView(Answer):
-    """A component."""
+    """The status of a component."""
 
     name: str
     phase: str
@@ -73,13 +75,15 @@ class ComponentView(Answer):
     state: str
     health: HealthView
     requires: list[str]
-    wants: list[str] = Field(description="What it uses where it is there.")
-    attempts: int = Field(description="To start it.")
-    restorations: int = Field(description="How often it came back while the node ran.")
+    wants: list[str] = Field(description="Optional dependencies.")
+    attempts: int = Field(description="Number of start attempts.")
+    restorations: int = Field(
+        description="How many times the component recovered while the node was running."
+    )
     start_seconds: float | None
-    failure: Object | None = Field(description="The last one: what, why, remedy, key.")
+    failure: Object | None = Field(description="The last failure: what, why, remedy, key.")
     figures: Object | None = Field(
-        None, description="The component's counters; only when it is asked for by name."
+        None, description="The component's statistics; only when it is requested by name."
     )
 
 
@@ -90,39 +94,43 @@ class ComponentList(Answer):
 
 
 class BootReport(Answer):
-    """How a boot went; times are seconds since the process started. The page
-    `docs/reference/boot-report.md` has every member."""
+    """The report of one node boot. Times are seconds since process start.
+
+    `docs/reference/boot-report.md` describes every field.
+    """
 
     model_config = ConfigDict(extra="allow")
 
     version: int = Field(description="The version of this format.")
     boot_id: str
     state: str
-    seconds: float | None = Field(description="To READY or to failure; null while it boots.")
+    seconds: float | None = Field(
+        description="Time to READY or to failure; null while the node is booting."
+    )
     phases: list[Object]
     components: list[Object]
 
 
 class BootSummary(Answer):
-    """A boot in short."""
+    """Summary of one node boot."""
 
     boot_id: str
     started: float
     state: str
     seconds: float | None
     degraded: list[str]
-    failure: str | None = Field(description="The component that ended it.")
+    failure: str | None = Field(description="The component that caused the boot to fail.")
 
 
 class BootList(Answer):
-    """Boots whose reports are kept, newest first."""
+    """Stored boot reports, newest first."""
 
     reports: list[BootSummary]
-    unreadable: list[str] = Field(description="Why a report cannot be read, a sentence each.")
+    unreadable: list[str] = Field(description="One error message for each unreadable report.")
 
 
 class ConfigurationView(Answer):
-    """What a node was told."""
+    """The effective configuration of a node."""
 
     digest: str
     files: list[str]
@@ -135,15 +143,17 @@ class KeyView(Answer):
     key: str
     value: Any
     default: Any
-    source: str = Field(description="default, FILE:LINE, the variable, the flag, or the profile.")
+    source: str = Field(
+        description="Where the value was set: default, FILE:LINE, a variable, a flag or the profile."
+    )
     meaning: str
     accepted: str
-    reloadable: bool = Field(description="Whether SIGHUP makes a change effective.")
-    environment: str = Field(description="The variable that sets it.")
+    reloadable: bool = Field(description="Whether a change takes effect on SIGHUP.")
+    environment: str = Field(description="The environment variable that sets the key.")
 
 
 class Facts(Answer):
-    """What is known of a machine."""
+    """Detected facts about the host."""
 
     facts: Object = Field(
         description="By probe: state (known, unknown or pending), value, reason, took_ms. `docs/reference/environment.md` has the values."
@@ -155,14 +165,14 @@ class PeerView(Answer):
 
     node_id: str
     address: str
-    advertised: str | None = Field(description="Where it says that it can be reached.")
+    advertised: str | None = Field(description="The address that the peer advertises.")
     role: str = Field(description="Who opened the session: initiator or acceptor.")
     state: str
-    seconds: float = Field(description="Since it was opened.")
+    seconds: float = Field(description="Age of the session.")
     round_trip_seconds: float | None
     round_trip_minimum_seconds: float | None
     jitter_seconds: float | None
-    loss: float | None = Field(description="The share of pings that were lost, from 0 to 1.")
+    loss: float | None = Field(description="Fraction of pings lost, from 0 to 1.")
     clock_offset_seconds: float | None
     pings: int
 
@@ -179,7 +189,7 @@ class SeedView(Answer):
 
 
 class PeerList(Answer):
-    """Who a node talks with."""
+    """A node's peer sessions and seed addresses."""
 
     peers: list[PeerView]
     seeds: list[SeedView]
@@ -190,60 +200,66 @@ class MemberView(Answer):
 
     node_id: str
     name: str
-    address: str = Field(description="Where it listens; empty where that is unknown.")
+    address: str = Field(description="The node's listen address; empty if unknown.")
     state: Literal["this node", "connected", "no session", "id in use twice"]
-    seen_seconds: float = Field(description="Since any node had a session with it.")
+    seen_seconds: float = Field(
+        description="Time since any node last had a session with this node."
+    )
 
 
 class NodeList(Answer):
-    """The nodes of a cluster, the one that answers first."""
+    """The nodes of a cluster, starting with the responding node."""
 
     nodes: list[MemberView]
 
 
 class VoterView(Answer):
-    """A node that keeps the shared state."""
+    """An etcd member that stores the cluster state: a voter, or a learner (role `copy`)."""
 
     node_id: str
     name: str
     role: Literal["voter", "copy"]
     leads: bool
-    state: str = Field(description="serves, waits for the others, down or does not answer.")
-    version: str = Field(description="The version of its etcd; empty where it is unknown.")
+    state: str = Field(description="`serves`, `waits for the others`, `down` or `does not answer`.")
+    version: str = Field(description="The member's etcd version; empty if unknown.")
 
 
 class OtherNode(Answer):
-    """A node that does not keep it."""
+    """A node that is not an etcd member."""
 
     node_id: str
     name: str
-    cannot_vote: str = Field(description="Why, and what to do; empty where it could.")
+    cannot_vote: str = Field(
+        description="Why the node cannot become a voter, and the remedy; empty if it can."
+    )
 
 
 class AuthorityView(Answer):
-    """Where the key of the cluster's CA is."""
+    """The nodes that hold the cluster CA's private key."""
 
-    holders: list[str] = Field(description="Names of the reachable nodes that hold it.")
-    warning: str = Field(description="Says so if one node or none does; else empty.")
+    holders: list[str] = Field(description="Names of the reachable nodes that hold the key.")
+    warning: str = Field(
+        description="A warning if fewer than two nodes hold the key; otherwise empty."
+    )
 
 
 class ClusterView(Answer):
-    """Who keeps the state that the nodes share."""
+    """The membership and status of the cluster state store."""
 
     mode: Literal["embedded", "raft", "hybrid", "gossip", "unknown"] = Field(
-        description="gossip: this node reaches no leader, or is set so. hybrid: it reaches one, and a node that is in gossip mode."
+        description="gossip: this node cannot reach a leader, or is configured for gossip. hybrid: it reaches a leader and also a node in gossip mode."
     )
     why: str
-    leader: str | None = Field(description="Name of the node that leads; null where none does.")
+    leader: str | None = Field(description="Name of the leader; null if there is none.")
     voters: list[VoterView]
     others: list[OtherNode]
-    loss: str = Field(description="What a lost node would mean now.")
-    next: str = Field(description="What the cluster waits for to have others vote.")
+    loss: str = Field(description="The effect of losing a node now.")
+    next: str = Field(description="What the cluster needs before it can add voters.")
     authority: AuthorityView | None = None
 
 
 class PathMode(Answer):
-    """What was measured of the path to another node. Null where nothing was."""
+    """Measurements of the network path to a peer. Values that were not measured are null."""
 
     model_config = ConfigDict(extra="allow")
 
@@ -254,15 +270,15 @@ class PathMode(Answer):
 
 
 class ModeReport(Answer):
-    """Which network a node takes its own for."""
+    """The network mode that a node has detected or is configured for."""
 
     mode: str = Field(description="datacenter, internet or hybrid.")
     measured: bool
-    forced: bool = Field(description="Whether dwcp.mode says so.")
+    forced: bool = Field(description="Whether the mode is forced by dwcp.mode.")
     why: str
-    seconds: float | None = Field(None, description="Since it is so.")
+    seconds: float | None = Field(None, description="Time since the mode last changed.")
     paths: list[PathMode]
-    switches: list[Object] = Field([], description="The latest, newest last.")
+    switches: list[Object] = Field([], description="Recent mode changes, oldest first.")
 
 
 class Interface(Answer):

@@ -1,4 +1,4 @@
-"""Answer records about where machines run, and why there."""
+"""Response records for VM placement and rebalancing."""
 
 from typing import Literal
 
@@ -8,20 +8,20 @@ from novacron.api.operations.answers.answer import Answer
 
 
 class PlaceCandidate(Answer):
-    """A node that can take a machine."""
+    """A node that can host the VM."""
 
     node: str
     node_id: str
     share: float = Field(
-        description="How much of its processors or memory would be used, whichever is more."
+        description="Fraction of the node's CPUs or memory that would be used, whichever is higher."
     )
     costs: dict[str, float] = Field(
-        description="What it was judged by, the most important first; less is better. distance: seconds to the machines it works with. fullness: steps. lifetime: chance, of 300, that this machine alone will keep the node in use. fetching: bytes of images and disks."
+        description="Ranking criteria, most important first; lower is better. distance: latency in seconds to related VMs. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."
     )
 
 
 class Unfit(Answer):
-    """A node that cannot."""
+    """A node that cannot host the VM."""
 
     node: str
     node_id: str
@@ -29,36 +29,36 @@ class Unfit(Answer):
 
 
 class Placement(Answer):
-    """Where a machine would run."""
+    """The placement decision for a VM."""
 
     vm: str
-    node: str | None = Field(description="The best node; null: none can take it.")
+    node: str | None = Field(description="The best node; null if no node can host the VM.")
     decided_by: Literal["distance", "lifetime", "fullness", "fetching", "order", "room"] | None = (
         Field(
-            description="Why not the second one. order: it is as good, and comes later; room: there is none."
+            description="The criterion that ranked the best node above the second. order: they tie, and the second comes later. room: there is no second candidate."
         )
     )
-    candidates: list[PlaceCandidate] = Field(description="The best one first.")
+    candidates: list[PlaceCandidate] = Field(description="Candidate nodes, best first.")
     excluded: list[Unfit]
 
 
 class RebalanceMove(Answer):
-    """A machine to another node."""
+    """One migration in a rebalancing plan."""
 
     vm: str
     from_node: str
     to_node: str
     gain: float = Field(
-        description="Share of its processors or memory by which the fuller node is less full; 1 more where it parts machines that are to be apart."
+        description="Reduction in the fuller node's CPU or memory utilisation, as a fraction; plus 1 if the migration separates anti-affine VMs."
     )
-    before: list[float] = Field(description="How full both nodes are.")
+    before: list[float] = Field(description="Utilisation of both nodes before the migration.")
     after: list[float]
-    live: bool = Field(description="Whether it runs on meanwhile.")
-    bytes: int = Field(description="What has to be sent at most.")
+    live: bool = Field(description="Whether the migration is live.")
+    bytes: int = Field(description="Upper bound of the bytes to send.")
 
 
 class RebalancePlan(Answer):
-    """Moves, in their order."""
+    """The migrations of a rebalancing plan, in order."""
 
     moves: list[RebalanceMove]
-    refused: list[str] = Field(description="Moves that a node refuses, and why.")
+    refused: list[str] = Field(description="Migrations that a node refused, and why.")

@@ -1,4 +1,4 @@
-"""Answer records of a pool check."""
+"""Response records of a storage pool check."""
 
 from typing import Literal
 
@@ -13,7 +13,7 @@ class PoolFinding(Answer):
     pool: str
     kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
     file: str = Field(description="Relative to the pool; empty if the whole pool is absent.")
-    vm: str | None = Field(description="The name of the VM that it belongs to.")
+    vm: str | None = Field(description="Name of the VM that the file belongs to.")
     summary: str
     remedy: str
     repaired: bool
@@ -22,5 +22,5 @@ class PoolFinding(Answer):
 class PoolReport(Answer):
     """The result of a pool check."""
 
-    clean: bool = Field(description="Whether nothing was found, or all of it was repaired.")
+    clean: bool = Field(description="Whether no problems were found, or all were repaired.")
     findings: list[PoolFinding]

@@ -1,4 +1,4 @@
-"""Answer records of the operations on transfers."""
+"""Response records of transfer operations."""
 
 from typing import Literal
 
@@ -8,83 +8,89 @@ from novacron.api.operations.answers.answer import Answer, Object
 
 
 class Coded(Answer):
-    """Chunks that were encoded alike."""
+    """Totals for the chunks that used one encoding."""
 
-    chunks: int = Field(description="How many.")
+    chunks: int = Field(description="Number of chunks.")
     bytes: int = Field(description="Bytes of content.")
-    wire_bytes: int = Field(description="What they became.")
+    wire_bytes: int = Field(description="Bytes after encoding.")
 
 
 class StageSeconds(Answer):
     """CPU seconds by stage."""
 
-    read: float = Field(description="Reading the source, and its checksum.")
-    zero: float = Field(description="Looking for zeros.")
-    sample: float = Field(description="Trying a codec on a part.")
-    delta: float = Field(description="Differences.")
-    encode: float = Field(description="Codecs.")
+    read: float = Field(description="Reading and checksumming the source.")
+    zero: float = Field(description="Detecting zero chunks.")
+    sample: float = Field(description="Testing a codec on a sample.")
+    delta: float = Field(description="Delta encoding.")
+    encode: float = Field(description="Compression.")
     seal: float = Field(description="Encryption.")
-    decode: float = Field(description="At the receiver: codec, difference, checksum.")
+    decode: float = Field(
+        description="On the receiver: decompression, delta decoding and checksums."
+    )
 
 
 class CodingDecision(Answer):
-    """A change of the codec."""
+    """A change of the compression codec."""
 
     at: float = Field(description="Seconds since the epoch.")
-    before: str = Field(description="The codec and level until then.")
-    after: str = Field(description="The one from then on.")
-    why: str = Field(description="In a sentence.")
-    link_bps: int = Field(description="What the link was believed to take, bytes a second.")
+    before: str = Field(description="The previous codec and level.")
+    after: str = Field(description="The new codec and level.")
+    why: str = Field(description="The reason for the change.")
+    link_bps: int = Field(description="Estimated link rate, in bytes per second.")
     encode_bps: int = Field(
-        description="What one thread encodes with the new one, bytes of content a second; 0: raw."
+        description="Single-thread speed of the new codec, in content bytes per second; 0 for raw."
     )
-    ratio: float = Field(description="Content for each byte on the wire, with the new one.")
+    ratio: float = Field(description="Compression ratio of the new codec.")
 
 
 class CodingReport(Answer):
-    """What an object's content became on its way, in all attempts."""
+    """Encoding statistics of a transferred object, over all attempts."""
 
     bytes: int = Field(description="Bytes of content, zeros included.")
-    wire_bytes: int = Field(description="What it became, without headers and tags.")
-    ratio: float | None = Field(
-        description="Content, but for zeros, for each of wire_bytes; null where nothing was sent."
+    wire_bytes: int = Field(
+        description="Bytes after encoding, without headers and authentication tags."
     )
-    zero: Coded = Field(description="Nothing but zeros; nothing was sent for them.")
-    raw: Coded = Field(description="Sent as they are, since no codec paid.")
+    ratio: float | None = Field(
+        description="Non-zero content bytes divided by wire_bytes; null if nothing was sent."
+    )
+    zero: Coded = Field(description="All-zero chunks, for which no data was sent.")
+    raw: Coded = Field(description="Sent uncompressed, because compression was not worthwhile.")
     lz4: Coded = Field(description="Encoded with lz4.")
     zstd: Coded = Field(description="Encoded with zstd.")
     delta: Coded = Field(
-        description="Sent as the difference to what the receiver had; among raw, lz4 and zstd as well."
+        description="Sent as a delta against the receiver's data; also counted under raw, lz4 or zstd."
     )
     refused_bases: int = Field(
-        description="Chunks sent whole in the end, since the receiver had something else."
+        description="Chunks sent in full because the receiver's delta base did not match."
     )
     budget_chunks: int = Field(
-        description="Chunks sent as they are, since the CPU of dwcp.hde.cpu was used up."
+        description="Chunks sent uncompressed because the dwcp.hde.cpu budget was exhausted."
     )
     cpu_seconds: StageSeconds
-    decisions: list[CodingDecision] = Field(
-        description="The last changes of the codec, oldest first."
-    )
+    decisions: list[CodingDecision] = Field(description="Recent codec changes, oldest first.")
 
 
 class FileFault(Answer):
-    """A file that was not moved."""
+    """A file that was not transferred."""
 
     path: str
     why: str
 
 
 class Transfer(Answer):
-    """A transfer; `novacron transfers show` shows the same. Bytes are of content unless a name says
-    otherwise, times are seconds since the epoch."""
+    """A file transfer, as shown by `novacron transfers show`.
+
+    Byte counts refer to content unless stated otherwise; times are seconds since the epoch.
+    """
 
     id: str
-    direction: Literal["send", "receive"] = Field(description="As it was asked for here.")
+    direction: Literal["send", "receive"] = Field(
+        description="The direction as requested on this node."
+    )
     role: Literal["sender", "receiver"]
     peer: str = Field(description="Id of the other node.")
     state: str = Field(
-        description="waiting, connecting, moving, paused or finishing; at the end done, failed or cancelled."
+        description="waiting, connecting, moving, paused or finishing; finally done, failed or cancelled."
     )
     why: str
     remedy: str
@@ -96,31 +102,39 @@ class Transfer(Answer):
     files_total: int
     files_done: int
     bytes_total: int
-    bytes_done: int = Field(description="Bytes of content: there, or there again; holes included.")
-    bytes_moved: int = Field(description="Bytes of content that crossed the link.")
-    bytes_zero: int = Field(description="Bytes of content that was a hole.")
-    bytes_resent: int = Field(description="Bytes of content that was sent more than once.")
-    wire_bytes: int = Field(description="On the wire: with headers, tags and what was sent again.")
-    rate_bps: float = Field(description="Bytes of content a second, over the last five.")
-    eta_seconds: float | None = Field(description="Until it is done; null where nobody can tell.")
+    bytes_done: int = Field(
+        description="Content bytes at the destination, including holes and data that was already there."
+    )
+    bytes_moved: int = Field(description="Content bytes sent over the link.")
+    bytes_zero: int = Field(description="Content bytes in holes.")
+    bytes_resent: int = Field(description="Content bytes sent more than once.")
+    wire_bytes: int = Field(
+        description="Bytes on the wire, including headers, authentication tags and retransmissions."
+    )
+    rate_bps: float = Field(description="Content bytes per second, over the last five seconds.")
+    eta_seconds: float | None = Field(description="Estimated time remaining; null if unknown.")
     streams: int
-    mover: str = Field(description="What its bytes go by: tcp, rdma or tls.")
-    protocol: int = Field(description="0 before there was a link.")
+    mover: str = Field(description="The transport: tcp, rdma or tls.")
+    protocol: int = Field(description="Protocol version; 0 until a link is established.")
     encrypted: bool
     priority: str
-    limit_bps: int = Field(description="Bytes a second at most; 0: no limit.")
-    floor_bps: int = Field(description="Bytes a second that others on its link leave to it.")
+    limit_bps: int = Field(description="Rate limit in bytes per second; 0 if unlimited.")
+    floor_bps: int = Field(
+        description="Minimum rate that other flows on the link leave to this transfer, in bytes per second."
+    )
     deadline_at: float | None
-    current: str = Field(description="The file that is moved.")
+    current: str = Field(description="The file being transferred.")
     errors: list[FileFault]
     files_skipped: int = Field(
-        description="In directories that are sent: links, pipes, sockets, devices, and names that the other node would refuse."
+        description="Number of skipped directory entries: links, pipes, sockets, devices, and names that the peer would reject."
     )
-    skipped: list[FileFault] = Field(description="The first of them.")
-    wire_rate_bps: float = Field(description="Bytes on the wire a second, over the last five.")
-    coding: CodingReport = Field(description="How its content was encoded, or decoded.")
+    skipped: list[FileFault] = Field(description="The first few skipped entries.")
+    wire_rate_bps: float = Field(
+        description="Bytes per second on the wire, over the last five seconds."
+    )
+    coding: CodingReport = Field(description="Encoding or decoding statistics.")
     bytes_deduplicated: int = Field(
-        description="What the receiver held in other files, and so was not moved."
+        description="Bytes not sent because the receiver already had them in other files."
     )
 
 
@@ -131,11 +145,14 @@ class TransferList(Answer):
 
 
 class DwcpView(Answer):
-    """What a node moves data with. `wanted` is what the configuration says, `got` what it came to, and
-    `why` the reason. Where nothing serves, only `why` is there."""
+    """The status of a node's data transfer protocol (DWCP).
+
+    `wanted` is the configured value, `got` the effective value and `why` the reason. If DWCP is
+    unavailable, only `why` is present.
+    """
 
     model_config = ConfigDict(extra="allow")
 
     mode: Object = Field({}, description="The network mode.")
-    protocol: Object = Field({}, description="The version that is spoken.")
-    links: list[Object] = Field([], description="To other nodes, with their streams.")
+    protocol: Object = Field({}, description="The protocol version in use.")
+    links: list[Object] = Field([], description="Links to peers, with their streams.")

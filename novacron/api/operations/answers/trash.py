@@ -1,4 +1,4 @@
-"""Answers about the trash."""
+"""Response records of trash operations."""
 
 from typing import Literal
 
@@ -9,27 +9,27 @@ from novacron.api.operations.answers.cluster import MissingNodes
 
 
 class TrashEntry(Answer):
-    """Something that was displaced, and can be restored until it expires."""
+    """Replaced or removed data that can be restored until it expires."""
 
-    id: str = Field(description="Never changes.")
+    id: str = Field(description="The entry's permanent id.")
     kind: Literal["state", "disk", "vm", "files"] = Field(
         description="state: all disks of a VM. disk: one disk. vm: disks of a VM that is no longer on "
         "this node. files: orphaned files."
     )
     reason: Literal["restore", "rollback", "disk-remove", "fail-over", "orphan"] = Field(
-        description="What displaced it."
+        description="The operation that moved the data to the trash."
     )
-    vm: str | None = Field(description="The name of its VM; null for orphaned files.")
-    vm_id: str | None = Field(description="The id of its VM; null for orphaned files.")
-    node: str = Field(description="The name of the node that has it.")
-    disks: list[str] = Field(description="The names of the disks in it.")
-    files: list[str] = Field(description="Where orphaned files were in their pool.")
-    created_at: float = Field(description="When it was displaced; seconds since the epoch.")
+    vm: str | None = Field(description="Name of the entry's VM; null for orphaned files.")
+    vm_id: str | None = Field(description="Id of the entry's VM; null for orphaned files.")
+    node: str = Field(description="Name of the node that holds the entry.")
+    disks: list[str] = Field(description="Names of the disks in the entry.")
+    files: list[str] = Field(description="Original paths of orphaned files in their pool.")
+    created_at: float = Field(description="When the entry was created, in seconds since the epoch.")
     expires_at: float = Field(
-        description="When it is purged, in seconds since the epoch; later if the node is down."
+        description="When the entry is purged, in seconds since the epoch; later if the node is down."
     )
     used_bytes: int | None = Field(
-        description="The space that it takes; null while its pool is unavailable."
+        description="Space used; null while the entry's pool is unavailable."
     )
 
 

@@ -1,4 +1,4 @@
-"""Answer records of the operations on tokens, certificates and audit logs."""
+"""Response records of token, certificate and audit log operations."""
 
 from typing import Literal
 
@@ -13,19 +13,19 @@ class TokenView(Answer):
     """A token, without its secret."""
 
     id: str
-    name: str = Field(description="What it is for.")
+    name: str = Field(description="The token's purpose.")
     role: str
-    resources: list[str] = Field(description="What it is narrowed to.")
-    created: str = Field(description="A time in ISO 8601, as the others.")
+    resources: list[str] = Field(description="The resources that the token is restricted to.")
+    created: str = Field(description="ISO 8601, like all token times.")
     expires: str | None
     state: str = Field(description="active, expired or revoked.")
     former_until: str | None = Field(
-        description="How long its secret before the last rotation is still accepted."
+        description="Until when the secret from before the last rotation is still accepted."
     )
-    scope: Scope = Field(description="Who takes it.")
-    created_by: str | None = Field(
-        None, description="Who made it; only for a token of the cluster."
+    scope: Scope = Field(
+        description="Whether the token is valid on one node or in the whole cluster."
     )
+    created_by: str | None = Field(None, description="Who created the token; cluster tokens only.")
 
 
 class TokenList(Answer):
@@ -33,7 +33,7 @@ class TokenList(Answer):
 
     tokens: list[TokenView]
     cluster_unavailable: str | None = Field(
-        None, description="Why those of the cluster are missing."
+        None, description="Why cluster tokens could not be listed."
     )
 
 
@@ -41,14 +41,14 @@ class CreatedToken(Answer):
     """A new token."""
 
     id: str
-    secret: str = Field(description="What to send; it is nowhere else.")
+    secret: str = Field(description="The bearer secret. It is returned only once.")
     role: str
     resources: list[str]
     scope: Scope
 
 
 class RevokedToken(Answer):
-    """A token that is no longer taken."""
+    """A revoked token."""
 
     id: str
     state: Literal["revoked"]
@@ -60,36 +60,38 @@ class RotatedToken(Answer):
 
     id: str
     secret: str
-    grace: float = Field(description="Seconds that the old one is still accepted.")
+    grace: float = Field(description="Seconds for which the old secret is still accepted.")
 
 
 class Joined(Answer):
-    """What a node needs to be one of the cluster. Texts are PEM."""
+    """The credentials that a node receives on joining the cluster, in PEM format."""
 
     node_id: str
     serial: str
     certificate: str = Field(
-        description="Behind it the handover, where the authority's key was replaced lately."
+        description="The node's certificate, followed by the handover certificate if the CA key was recently rotated."
     )
     authority: str = Field(
-        description="Every authority that is trusted; behind them the list of them, if there is one."
+        description="All trusted CA certificates, followed by the trust list if there is one."
     )
     not_after: str
-    left_out: list[str] = Field(description="Names that were asked for and are another node's.")
+    left_out: list[str] = Field(
+        description="Requested names that were omitted because they belong to another node."
+    )
     node_name: str = Field(description="The name that the token was bound to; empty for none.")
     notes: list[str] = Field(
         description="For the operator: what to do about an earlier node with this host's name or address."
     )
     revocations: str
-    authority_node: str = Field(description="Id of the node that answers.")
+    authority_node: str = Field(description="Id of the responding node.")
     peer: str = Field(
-        description="Where other nodes reach it; only the port where it listens on every address."
+        description="The responding node's peer address; only the port if it listens on all addresses."
     )
-    time: str = Field(description="By its clock.")
+    time: str = Field(description="Current time on the responding node.")
 
 
 class CreatedJoinToken(Answer):
-    """A token with which one host joins."""
+    """A token that lets one host join the cluster."""
 
     id: str
     token: str = Field(
@@ -98,13 +100,15 @@ class CreatedJoinToken(Answer):
     authority: str = Field(description="SHA-256 of the CA's public key.")
     expires: str
     node_name: str | None
-    any_voter: bool = Field(description="Whether all voters accept it; else only this node does.")
+    any_voter: bool = Field(
+        description="Whether all voters accept the token; otherwise only this node does."
+    )
 
 
 class RevokedCertificates(Answer):
-    """What a revocation has covered."""
+    """The result of a certificate revocation."""
 
-    revoked: list[str] = Field(description="Serials.")
+    revoked: list[str] = Field(description="Serial numbers of the revoked certificates.")
 
 
 class RenewedCertificate(Answer):
@@ -115,20 +119,20 @@ class RenewedCertificate(Answer):
 
 
 class Anchor(Answer):
-    """Where the audit log of a node stood."""
+    """A checkpoint of a node's audit log, for detecting tampering."""
 
     node_id: str
-    seq: int = Field(description="Number of the entry.")
+    seq: int = Field(description="Sequence number of the audit record.")
     hash: str
     recorded: str
 
 
 class AnchorList(Answer):
-    """Anchors, newest first."""
+    """Audit log anchors, newest first."""
 
-    shared: bool = Field(description="Whether nodes share a database that keeps them.")
+    shared: bool = Field(description="Whether the nodes share a database that stores anchors.")
     append_only: bool | None = Field(
-        description="Whether the database keeps nodes from changing them."
+        description="Whether the database prevents nodes from modifying anchors."
     )
     anchors: list[Anchor]
 
@@ -136,9 +140,11 @@ class AnchorList(Answer):
 class AuditPage(Answer):
     """Records of the audit log, newest first."""
 
-    records: list[Object] = Field(description="`docs/guide/audit.md` has their members.")
-    next: int | None = Field(description="What to give as `before`; null: there are no older ones.")
-    damaged: int = Field(description="Lines that were left out because they fail their own hash.")
+    records: list[Object] = Field(description="`docs/guide/audit.md` describes the fields.")
+    next: int | None = Field(
+        description="Pass this as `before` to get the next page; null if there are no older records."
+    )
+    damaged: int = Field(description="Number of lines skipped because their hash is invalid.")
     next_time: float | None = Field(
         description="The time of the record with which `next` continues, in seconds since the epoch."
     )
