@@ -1,7 +1,8 @@
 """``vm recover``: runs a VM of a dead node on this one, from a shared pool or a replica.
 
-A VM without fail-over has no watchdog, so only an operator can say that its node is off. QEMU's image locks
-are the second guard, and :mod:`novacron.orchestration.failover.ownership` stops the node that returns.
+A VM without fail-over has no watchdog, so only an operator can confirm that its node is off. QEMU's
+image locks are the second guard, and :mod:`novacron.orchestration.failover.ownership` stops the
+returning node.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
 
 GATHER_SECONDS: Final = 0.5
-"""After a change of the members, until this node has applied it."""
+"""Time for this node to apply a membership change."""
 
 
 class RecoverTask(TaskArguments):
@@ -68,15 +69,15 @@ class ForgetTask(TaskArguments):
 
 class _Plan(Record):
     record: VmRecord
-    """The newer of those in the shared state and in the pool."""
+    """The newer of the records in the cluster state and in the pool."""
     revision: Revision | None
     vm: Vm
     notes: Sequence[str]
     former_nodes: Sequence[str]
     owner: Entry | None
-    """Its entry among the VMs with fail-over."""
+    """The VM's fail-over owner entry."""
     watched: bool
-    """Whether a watchdog has stopped its previous QEMU."""
+    """Whether a watchdog has stopped the VM's previous QEMU."""
 
 
 class Recovery:
@@ -107,13 +108,13 @@ class Recovery:
         self._replica_store = replica_store
         self._own = neighbours.own
         self.refusals: dict[str, str] = {}
-        """Why this node has not recovered a removed node's VM with fail-over, by id."""
+        """By VM id: why this node has not recovered a fail-over VM of a removed node."""
         self._wanted = trio.Event()
         tasks.register(RecoverTask, self._recover)
         tasks.register(ForgetTask, self._forget)
 
     async def submit(self, id: str, request: RecoverVm, caller: str) -> Task:
-        """Raises NovaCronError: it cannot be recovered here, and nothing was changed."""
+        """Validate a recovery request and queue its task. A refusal changes nothing."""
         vm = self._inventory.machines.get(id)
         if vm is not None and not await self._ownership.successor(id):
             raise _not_lost(vm.name, self._own.name, "that node is up")
@@ -141,9 +142,9 @@ class Recovery:
         record, revision = await (await self._collections()).read(VMS, id)
         if record is None:
             raise VmNotFoundError(
-                f"the cluster has no record of the VM {id[:8]}",
-                why="it was deleted, or its node runs a release that shares none",
-                remedy="`novacron vm list` shows what there is",
+                f"the cluster has no record of VM {id[:8]}",
+                why="the VM was deleted, or its node runs a release that publishes no VM records",
+                remedy="list the VMs with `novacron vm list`",
             )
         return record, revision
 
@@ -163,7 +164,7 @@ class Recovery:
         if record.obstacle or record.abridged:
             raise VmUnavailableError(
                 f"{record.name} cannot run without {record.node_name}",
-                why=record.obstacle or "the record of its snapshots is missing from its pool",
+                why=record.obstacle or "the record of the VM's snapshots is missing from its pool",
                 remedy=f"bring {record.node_name} back, or import a backup of the VM",
             )
         if record.replicated:
@@ -183,7 +184,7 @@ class Recovery:
         return _Plan(record, revision, vm, notes, former_nodes, owner, watched)
 
     async def _newest(self, id: str, shared: VmRecord) -> VmRecord:
-        """Its node may have changed the VM without a quorum."""
+        """Return the pool's VM record if it is newer: the VM may have changed without a quorum."""
         pool = shared.spec["pool"]
         if not self._catalog.pool_records.is_shared(pool):
             return shared
@@ -193,7 +194,7 @@ class Recovery:
         return shared
 
     def _is_watched(self, record: VmRecord, owner: Entry | None, *, confirmed: bool) -> bool:
-        """Raises VmConflictError: the VM has fail-over, and the lease of its node has not expired."""
+        """Return whether a watchdog has stopped the VM. Raises VmConflictError during its lease."""
         engine = self._fence.engine
         if owner is None or engine is None or engine.why_not():
             return False
@@ -204,13 +205,12 @@ class Recovery:
             return confirmed
         raise VmConflictError(
             f"cannot recover {record.name} now",
-            why="it has fail-over, and a node still holds its lease",
-            remedy="if its node is up, use `novacron vm migrate`. Otherwise wait: a lease ends "
-            "12 seconds after a failure, and ten minutes after a clean stop",
+            why="the VM has fail-over enabled, and a node still holds its lease",
+            remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or ten minutes after a clean stop",
         )
 
     async def _check_gone(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:
-        """The ids of the nodes that may still have the VM. Raises VmConflictError: one may be running."""
+        """Return the ids of the VM's former nodes. Raises VmConflictError if one may be up."""
         others = await self._neighbours.look()
         up = {one.node.id: one for one in others if one.state != "silent"}
         for one in up.values():
@@ -228,9 +228,8 @@ class Recovery:
             if not (confirmed or node in up or self._catalog.is_removed(node)):
                 raise VmConflictError(
                     f"{record.name} may still be running on {name}",
-                    why=f"{name} does not answer, but nothing stops its VMs without fail-over",
-                    remedy=f"make sure that the host is off and add --node-is-off; or, if it is gone "
-                    f"for good: novacron node remove {name}",
+                    why=f"{name} is unreachable, but VMs without fail-over are not fenced",
+                    remedy=f"make sure that the host is off and add --node-is-off, or, if it is permanently lost, run: novacron node remove {name}",
                 )
         return list(nodes)
 
@@ -238,14 +237,13 @@ class Recovery:
         if volume := await locked_volume(self._pools, vm):
             raise VmConflictError(
                 f"{vm.name} may still be running on {record.node_name}",
-                why=f"a QEMU process holds the lock of {volume.name} in the pool {volume.pool}",
-                remedy="power that host off. A file server releases a dead host's locks after its "
-                "lease time, or when you clear them there",
+                why=f"a QEMU process holds the lock on {volume.name} in pool {volume.pool}",
+                remedy="power that host off, then wait until the file server's lease on its locks expires, or clear them there",
             )
 
     async def _from_replica(self, id: str, record: VmRecord) -> tuple[Vm, list[str]]:
         round = next((one for one in self._replica_store.rounds() if one.machine.id == id), None)
-        # The holder may have changed without a quorum. Otherwise this is a former holder's leftover.
+        # The holder may have changed without a quorum; otherwise this replica is stale.
         current = round and round.node_name == record.node_name and round.at > record.changed_at
         if round is None or not (current or record.holder == self._own.id):
             holder = record.holder != self._own.id and self._catalog.name_of(record.holder)
@@ -255,20 +253,18 @@ class Recovery:
                 else f"bring {record.node_name} back, or import a backup of the VM"
             )
             if round is not None:
-                remedy += "; `novacron replica clone` makes a new VM from the older replica"
+                remedy += "; `novacron replica clone` creates a new VM from the older replica"
             raise VmUnavailableError(
                 f"{record.name} cannot run on {self._own.name}",
-                why="that node has no current replica of it",
+                why="that node has no current replica of the VM",
                 remedy=remedy,
             )
-        # A round also carries the changes that were made without a quorum.
+        # A replication round also carries spec changes made without a quorum.
         vm = round.machine if round.at > record.changed_at else record.vm()
         copied = {disk.id for disk in round.machine.disks}
-        notes = [
-            f"the replica lacks its disk {one.name}" for one in vm.disks if one.id not in copied
-        ]
+        notes = [f"the replica lacks disk {one.name}" for one in vm.disks if one.id not in copied]
         if record.vm().visible_snapshots():
-            notes.append("a replica has no snapshots; its old node keeps them in its trash")
+            notes.append("replicas have no snapshots; the VM's former node keeps them in its trash")
         return vm, notes
 
     # --- The tasks ---------------------------------------------------------------------------------
@@ -276,7 +272,7 @@ class Recovery:
     async def _recover(self, context: TaskContext, arguments: RecoverTask) -> None:
         notes: list[str] = []
         if arguments.id not in self._inventory.machines:
-            context.progress("checking that no other node runs it")
+            context.progress("checking that no other node runs the VM")
             plan = await self._plan(arguments)
             # From the claim on, a cancellation would leave the VM on no node.
             with trio.CancelScope(shield=True):
@@ -286,13 +282,13 @@ class Recovery:
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)
         if vm.wanted == "running" and vm.id not in self._power.guests:
-            context.progress("starting it")
+            context.progress("starting the VM")
             try:
                 await self._power.start(vm)
             except VmError as exc:
                 await self._inventory.update(vm.id, wanted="stopped")
                 raise type(exc)(
-                    f"{vm.name} is on {self._own.name} now, but does not start",
+                    f"{vm.name} was recovered on {self._own.name} but failed to start",
                     why=f"{exc.what}: {exc.why}" if exc.why else exc.what,
                     remedy=exc.remedy,
                 ) from exc
@@ -306,7 +302,7 @@ class Recovery:
         await context.commit(result=result | ({"warning": "; ".join(notes)} if notes else {}))
 
     async def _claim(self, plan: _Plan) -> Vm:
-        """Make the VM this node's, in the shared state and in its pool."""
+        """Record this node as the VM's owner, in the cluster state and in the VM's pool."""
         id, record = plan.vm.id, plan.record
         update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
         if record.node != self._own.id:
@@ -338,7 +334,7 @@ class Recovery:
     async def _end_lease(
         self, id: str, owner: Entry | None, *, watched: bool
     ) -> tuple[list[Expect], list[Put | Delete]]:
-        """What takes a VM out of the fail-over engine's hands, as part of a commit."""
+        """Return the conditions and changes that withdraw a VM from the fail-over engine."""
         expected = [Expect(OWNER + id, owner.revision if owner else None)]
         if owner is None:
             return expected, []
@@ -368,7 +364,7 @@ class Recovery:
         owner = await self._owner(id)
         self._is_watched(record, owner, confirmed=True)
         await self._check_gone(id, record, confirmed=True)
-        # Its node learns nothing of it: if it returns, the VM is there again.
+        # The VM's node is not notified: if it returns, the VM reappears.
         expected = [VMS.expect(id, revision), Expect(OWNER + id, owner.revision if owner else None)]
         changes = [VMS.delete(id), Delete(OWNER + id), Delete(DESCRIPTION + id)]
         if await (await self._collections()).commit(expected, changes) is None:
@@ -378,8 +374,10 @@ class Recovery:
     # --- Removed nodes -----------------------------------------------------------------------------
 
     def node_removed(self, node: str) -> list[JsonObject]:
-        """What becomes of each VM that the removed *node* still has. The records of those whose disks were
-        on that host are deleted; the node publishes them again if it rejoins."""
+        """Return the outcome for each VM of a removed *node*.
+
+        Records of VMs with disks on that host are deleted; the node republishes them if it rejoins.
+        """
         collections = self._catalog.collections
         records = {id: one for id, one in self._catalog.view().items() if one.node == node}
         for id, record in records.items():
@@ -389,8 +387,10 @@ class Recovery:
         return sorted(starmap(_fate, records.items()), key=lambda vm: vm["name"].lower())
 
     async def run(self) -> None:
-        """Recover the VMs with fail-over of removed nodes that the engine does not take: those that a task
-        was working on, and stopped ones with a replica."""
+        """Recover the fail-over VMs of removed nodes that the fail-over engine skips.
+
+        These are VMs that were busy with a task, and stopped VMs with a replica.
+        """
         await self._catalog.connected.wait()
         collections = await self._collections()
         collections.subscribe(VMS, self._record_changed)
@@ -478,15 +478,15 @@ def _witnesses(node: str, up: Sequence[Neighbour]) -> str:
 
 def _not_lost(name: str, node_name: str, why: str) -> VmConflictError:
     return VmConflictError(
-        f"cannot recover {name}, which is on {node_name}",
+        f"cannot recover {name} from {node_name}",
         why=why,
-        remedy=f"to move it: novacron vm migrate {name} --to NODE",
+        remedy=f"migrate the VM instead: novacron vm migrate {name} --to NODE",
     )
 
 
 def _overtaken(name: str) -> VmConflictError:
     return VmConflictError(
         f"cannot recover {name}",
-        why="another node has taken or changed it meanwhile",
-        remedy="`novacron vm list` shows where it is",
+        why="another node has taken over or changed the VM in the meantime",
+        remedy="find the VM with `novacron vm list`",
     )

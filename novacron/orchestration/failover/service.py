@@ -1,4 +1,4 @@
-"""Has the machines of this node survive it, from when the cluster has a state that outlives a node."""
+"""Runs fail-over for this node's VMs once the cluster state can tolerate a node loss."""
 
 from __future__ import annotations
 
@@ -33,14 +33,10 @@ if TYPE_CHECKING:
     from novacron.cluster.state.service import Service
 
 KEEPERS: Final = 3
-"""Nodes that have to keep the shared state, so that one of them can be lost."""
 
 
 class FailoverService:
-    """
-    Args:
-      company: Returns once this node knows another.
-    """
+    """Runs fail-over, replication and recovery on this node."""
 
     def __init__(
         self,
@@ -76,7 +72,7 @@ class FailoverService:
         self._hypervisor = "none"
 
     async def open(self) -> None:
-        """Call once the node's records have been read."""
+        """Initialise fail-over. Call after the node's records have been loaded."""
         self._replication.open()
         await self._catalog.pool_records.open()
         self._ownership.open()
@@ -88,7 +84,7 @@ class FailoverService:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._replication.run)
             nursery.start_soon(keep_running, "publish VM records", self._catalog.run)
-            nursery.start_soon(keep_running, "give up VMs of other nodes", self._ownership.run)
+            nursery.start_soon(keep_running, "drop VMs that other nodes own", self._ownership.run)
             nursery.start_soon(keep_running, "recover VMs of removed nodes", self.recovery.run)
             await self._run_engine()
 
@@ -99,7 +95,7 @@ class FailoverService:
             await self._company()
         service = await self._state.service()
         if self._hosted.marked():
-            # An empty file of this node would say that no other node runs its fail-over VMs.
+            # An empty local state file would wrongly imply that no other node runs these VMs.
             await service.in_cluster.wait()
         node = self._neighbours.own.id
         engine = Failover(
@@ -122,18 +118,20 @@ class FailoverService:
                 engine.changed(self._events.subjects_since(position, "vm"))
 
     async def leave(self) -> None:
-        """This node stops, and is to be back."""
+        """Suspend fail-over of this node's VMs for a planned shutdown."""
         if self._fence.engine is not None:
             await self._fence.engine.leave()
 
-    # --- What others ask -----------------------------------------------------------------------------
+    # --- Queries, hooks -----------------------------------------------------------------------------
 
     async def before_task(self, task: Task) -> None:
-        """A task that changes a machine has exclusive use of it: another node would start it from half
-        of the change."""
+        """Pause a VM's replication and fail-over before a task changes the VM.
+
+        Another node would otherwise start the VM from a half-applied change.
+        """
         for id in task.holds:
             if (vm := self._inventory.machines.get(id)) and task.kind != "vm.settle":
-                # It was queued behind a migration, and the destination may have the VM.
+                # If the task was queued behind a migration, the destination may own the VM now.
                 check_here(vm)
             await self._replication.give_way(id)
             if id in self._hosted.marked():
@@ -145,26 +143,26 @@ class FailoverService:
                     await self._fence.engine.let_go(id, task.subject)
 
     def limits(self) -> JsonObject:
-        """The limits of this host's fence, if any machine here depends on it."""
+        """Return the failures that fencing on this host misses, if any local VM relies on it."""
         if all(one.on_node_loss == "wait" for one in self._inventory.machines.values()):
             return {}
         return {"not_fenced_against": unfenced(self._hypervisor)}
 
     def doubtful(self) -> Collection[str]:
-        """Ids of nodes that have fallen silent with too many others: a person has to say whether they are off."""
+        """Return the ids of silent nodes that an operator must confirm off: too many are silent."""
         return () if self._fence.engine is None else self._fence.engine.lookout.doubtful()
 
     async def give_up(self, node: str) -> None:
-        """A person says that *node* is gone for good: its machines may start elsewhere.
+        """Fence a *node* that an operator declares permanently lost, so that its VMs fail over.
 
-        Raises StateError: nobody can be told.
+        Raises StateError without a quorum.
         """
         if self._fence.engine is not None and not self._fence.engine.why_not():
             await self._fence.engine.lookout.fence(node, sure=True)
 
 
 def why_not(service: Service) -> str:
-    """Why the cluster's state would not outlive a node; empty: it would."""
+    """Return why the cluster state cannot tolerate a node loss, or an empty string if it can."""
     if service.outside:
         return ""
     if service.mode.chosen:
@@ -173,4 +171,6 @@ def why_not(service: Service) -> str:
     count = len(keepers.nodes) if keepers is not None else 0
     if keepers is not None and keepers.engine == "etcd" and count >= KEEPERS:
         return ""
-    return f"{KEEPERS} nodes have to keep the shared state, so that one can be lost: {count} do"
+    return (
+        f"at least {KEEPERS} voters are needed to tolerate a node loss, but the cluster has {count}"
+    )

@@ -1,4 +1,4 @@
-"""The VMs that no running node has, as any node lists and shows them: from the catalog, with why they wait."""
+"""Lists and shows stranded VMs, which no running node hosts, with the reason they are down."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from novacron.orchestration.vms.views import details, summary
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
 
 LEASE_RUNS: Final = (
-    "it fails over 12 seconds after a failure of its node, or ten minutes after a clean stop"
+    "the VM fails over 12 seconds after its node fails, or ten minutes after a clean stop"
 )
 
 
@@ -50,7 +50,7 @@ class StrandedVms:
     def _records(
         self, neighbours: Sequence[Neighbour], *, by_session: bool = False
     ) -> dict[str, VmRecord]:
-        # One that is only slow has a session.
+        # A node that is merely slow still has a session.
         up = (
             {self._neighbours.own.id, *self._peers.sees()}
             if by_session
@@ -62,7 +62,7 @@ class StrandedVms:
             for id, record in self._catalog.view().items()
             if (record.node not in up or record.missing)
             and id not in self._inventory.machines
-            # Nothing is left of these.
+            # These were lost with their node.
             and not (
                 record.obstacle and not record.pool_ids and self._catalog.is_removed(record.node)
             )
@@ -73,10 +73,11 @@ class StrandedVms:
         return found
 
     async def find(self, reference: str, node: str = "", *, live_first: bool = True) -> str | None:
-        """The id of the stranded VM that *reference* means, on the *node* with this name or id if one is given.
-        With *live_first*, none if it may also mean a VM of a node that answers or has a session.
+        """Return the id of the stranded VM that *reference* names, optionally only on *node*.
 
-        Raises VmInvalidError: it may be several.
+        With *live_first*, return None if it also matches a VM on a reachable or connected node.
+
+        Raises VmInvalidError if the reference is ambiguous.
         """
 
         def matching(records: Mapping[str, VmRecord]) -> dict[str, VmRecord]:
@@ -98,14 +99,17 @@ class StrandedVms:
         if len(found) > 1:
             places = sorted(f"{one.name}@{one.node_name}" for one in found.values())
             raise VmInvalidError(
-                f"{reference} may be any of several virtual machines",
-                why=f"there are {', '.join(places)}",
-                remedy="name one of them so, or by its id",
+                f"ambiguous VM reference {reference}",
+                why=f"the reference matches {', '.join(places)}",
+                remedy="use NAME@NODE or the VM's id",
             )
         return next(iter(found), None)
 
     def _is_live(self, reference: str, node: str, neighbours: Sequence[Neighbour]) -> bool:
-        """Also with a *node*: a reinstalled host has the name of the one whose VMs are stranded."""
+        """Return whether *reference* matches a VM on a reachable node.
+
+        This applies with *node* too: a reinstalled host has the name of the lost node.
+        """
         own = self._neighbours.own
         if _is_node(node, own.id, own.name) and self._inventory.matching(reference):
             return True
@@ -117,7 +121,7 @@ class StrandedVms:
         )
 
     async def identify(self, reference: str) -> str:
-        """The id of any VM of the cluster, a stranded one first. Raises VmNotFoundError, VmInvalidError."""
+        """Return the id of a VM, preferring a stranded one. Raises VmNotFoundError, VmInvalidError."""
         if "@" in reference:
             name, _, node = reference.rpartition("@")
             if id := await self.find(name, node, live_first=False):
@@ -130,7 +134,7 @@ class StrandedVms:
         return find(reference, ids, names.__getitem__, "virtual machine", "novacron vm list")
 
     def refusal(self, id: str) -> VmError:
-        """For an operation that needs the VM's node."""
+        """Return the error for an operation that needs a stranded VM's node."""
         record = self._catalog.view()[id]
         return VmUnresponsiveError(
             f"{record.name} is on {record.node_name}, which {self._node_state(record)}",
@@ -138,7 +142,7 @@ class StrandedVms:
         )
 
     async def list(self, neighbours: Sequence[Neighbour]) -> list[JsonObject]:
-        """As :meth:`novacron.orchestration.vms.service.Machines.list` does."""
+        """Return summaries of the stranded VMs, in the format of ``vm list``."""
         records = self._records(neighbours)
         listed = {}
         for id, record in records.items():
@@ -155,23 +159,23 @@ class StrandedVms:
         for id, vm in listed.items():
             record, outcome = records[id], outcomes.get(id, Outcome())
             if record.obstacle:
-                waiting = f"no other node can run it: {record.obstacle}"
+                waiting = f"no other node can run the VM: {record.obstacle}"
             elif outcome.node:
-                waiting = f"it is about to fail over to {outcome.node}"
+                waiting = f"the VM is about to fail over to {outcome.node}"
             elif outcome.why:
-                waiting = f"it cannot fail over: {outcome.why}"
+                waiting = f"the VM cannot fail over: {outcome.why}"
                 if outcome.why == STOPPED_REPLICA:
                     waiting = f"{outcome.why}; {self._remedy(record)}"
             elif waits.get(id) == LEASE_RUNS:
                 waiting = LEASE_RUNS
             else:
-                waiting = f"{waits.get(id, 'it has no fail-over')}; {self._remedy(record)}"
+                waiting = f"{waits.get(id, 'fail-over is not enabled')}; {self._remedy(record)}"
             vm["why"] = f"{record.node_name} {self._node_state(record)}; {waiting}"
             vm["stranded"] = True
         return [*listed.values()]
 
     async def view(self, id: str) -> JsonObject | None:
-        """As :meth:`novacron.orchestration.vms.service.Machines.view` does; None: it is not stranded."""
+        """Return a stranded VM's details as ``vm show`` does, or None if it is not stranded."""
         record = self._catalog.view().get(id)
         if record is None or id in self._inventory.machines:
             return None
@@ -195,7 +199,7 @@ class StrandedVms:
         }
 
     async def _owners(self) -> dict[str, str] | None:
-        """None: there is no quorum."""
+        """Return the owner of each fail-over VM, or None without a quorum."""
         engine = self._fence.engine
         if engine is not None and engine.holds():
             with trio.move_on_after(2 * PATIENCE), suppress(StateError):
@@ -203,42 +207,40 @@ class StrandedVms:
         return None
 
     def _why_not_taken(self, id: str, record: VmRecord, owners: Mapping[str, str] | None) -> str:
-        """Why no node even tries to take a VM with fail-over; empty: they do."""
+        """Return why no node is trying to take a fail-over VM over, or an empty string."""
         engine = self._fence.engine
         if engine is not None and (why := engine.why_not()):
             return f"fail-over is off: {why}"
         if engine is None or owners is None:
-            return "it cannot fail over without a quorum"
+            return "the VM cannot fail over without a quorum"
         owner = owners.get(id)
         if owner is None and self._catalog.is_removed(record.node):
             return ""
         if owner is None:
-            return "its fail-over was suspended, as it is during a task"
+            return "the VM's fail-over was suspended, e.g. for a task"
         if owner in engine.lookout.doubtful():
-            return "too many nodes fell silent at once for a fail-over"
+            return "fail-over is suspended because too many nodes became unreachable at once"
         if owner and owner not in engine.lookout.lost():
             return LEASE_RUNS
         return ""
 
     def _remedy(self, record: VmRecord) -> str:
         if record.obstacle and record.missing:
-            return (
-                f"import a backup, and unlist this one: novacron vm recover {record.name} --forget"
-            )
+            return f"import a backup, and remove this entry: novacron vm recover {record.name} --forget"
         if record.obstacle:
-            return f"bring {record.node_name} back; no other node can run it: {record.obstacle}"
+            return f"bring {record.node_name} back; no other node can run the VM: {record.obstacle}"
         target = (record.replicated and self._catalog.name_of(record.holder)) or "NODE"
         command = f"novacron vm recover {record.name} --on {target}"
         if record.missing or self._catalog.is_removed(record.node):
-            return f"to bring it back: {command}"
+            return f"recover the VM: {command}"
         return f"if {record.node_name} is off: {command} --node-is-off"
 
     def _node_state(self, record: VmRecord) -> str:
         if self._catalog.is_removed(record.node):
             return "was removed"
-        return "has no record of it" if record.missing else "does not answer"
+        return "has no record of the VM" if record.missing else "is unreachable"
 
 
 def _is_node(reference: str, id: str, name: str) -> bool:
-    """An empty *reference* means any node."""
+    """Return whether *reference* is a node's name or id prefix; an empty one matches any."""
     return reference.lower() == name.lower() or id.startswith(reference)

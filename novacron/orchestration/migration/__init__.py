@@ -1,4 +1,5 @@
-"""Moves machines between nodes: ``source`` lets go before ``destination`` takes over.
+"""Migrates VMs between nodes: ``source`` releases a VM before ``destination`` takes it over.
 
-Memory travels through :mod:`novacron.dwcp.guest_memory`, disks through :mod:`novacron.vm.live.mirroring`.
+Memory travels through :mod:`novacron.dwcp.guest_memory`, disks through
+:mod:`novacron.vm.live.mirroring`.
 """

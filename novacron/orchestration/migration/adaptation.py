@@ -1,4 +1,4 @@
-"""An offered VM with the pools and images of this node. Pure."""
+"""Maps a migrating VM's pools and images to those of the destination. Does no I/O."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ class Adaptation:
     """Which pool and which image here takes the place of each there.
 
     Attributes:
-      stays: The source's pools that this node mounts too, each with its name here. Nothing in them is copied.
+      shared_pools: The source's pools that this node mounts too, each with its name here. Nothing in them is copied.
     """
 
     def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:
         self._offer = offer
         self._pools = {pool.name for pool in pools}
         self.declared = {pool.name for pool in pools if pool.shared and pool.name in offer.shared}
-        """The pools that both configurations call shared."""
+        """The pools that both configurations declare shared."""
         proven = offer.same_storage
         self.stays = {name: name for name in self.declared} if proven is None else proven
         by_id = {image.id: image for image in images}
@@ -39,18 +39,18 @@ class Adaptation:
         }
 
     def pool(self, name: str) -> str:
-        """The pool here for what is in the source's pool *name*."""
+        """Return the local pool that receives the files of the source's pool *name*."""
         if name in self.stays:
             return self.stays[name]
-        # A name may stand for other storage here, in which the VM's own files stay.
+        # The name may refer to other storage here, which already holds files of this VM.
         return name if name in self._pools and name not in self.stays.values() else LOCAL
 
     def image(self, id: str | None) -> Image | None:
-        """The image here that is the same as the one with that id there."""
+        """Return the local equivalent of the source's image with that id."""
         return self._here.get(id) if id else None
 
     def missing(self) -> list[Image]:
-        """Images that the machine cannot be without, and that this node has not."""
+        """Return the images that the VM requires and this node lacks."""
         machine = self._offer.machine
         needed: set[str | None] = {file.image for file in self.files()}
         for one in (machine, *(one.hardware for one in machine.snapshots)):
@@ -60,37 +60,34 @@ class Adaptation:
         return [one for one in images if one.id in needed and self._here[one.id] is None]
 
     def files(self) -> list[SnapshotFile]:
-        """Those of its snapshots that have to come along.
-
-        Raises VmUnavailableError: two of them would be the same file here.
-        """
+        """Return the snapshot files to copy. Raises VmUnavailableError if their names collide."""
         found = [file for file in self._offer.files if file.pool not in self.stays]
         places = Counter((self.pool(file.pool), file.file) for file in found)
         for file in found:
             if places[self.pool(file.pool), file.file] > 1 and self.pool(file.pool) != file.pool:
                 raise VmUnavailableError(
-                    f"{self._offer.machine.name} needs the pool {file.pool}",
-                    why="its snapshots have files of one name in several pools",
-                    remedy=f"add a pool {file.pool} to the other node's configuration",
+                    f"{self._offer.machine.name} needs pool {file.pool}",
+                    why="the VM has snapshot files with the same name in several pools",
+                    remedy=f"add pool {file.pool} to the destination's configuration",
                     key="vm.pools",
                 )
         return found
 
     def disk_bytes(self) -> dict[str, int]:
-        """The bytes to receive for each disk, by its id; what lies in a pool of both does not."""
+        """Return the bytes to receive per disk id, excluding disks in shared pools."""
         here = {disk.id: disk for disk in self.machine().disks}
         sizes = {image.id: image.file_bytes for image in self._offer.images}
         found = {}
         for disk in self._offer.machine.disks:
             if drive_of(disk).writable and disk.pool not in self.stays:
-                # Without its image here it is copied whole.
+                # Without its backing image here, the disk is copied in full.
                 alone = here[disk.id].image is None and disk.id not in self._offer.above
                 below = sizes.get(disk.image or "", 0) if alone else 0
                 found[disk.id] = self._offer.used_bytes.get(disk.id, 0) + below
         return found
 
     def machine(self) -> Vm:
-        """The machine as it would be here."""
+        """Return the VM's spec with this node's pools and images."""
         machine = self._offer.machine
         return machine.model_copy(
             update=self._changes(machine)
@@ -103,8 +100,7 @@ class Adaptation:
         )
 
     def next_hardware(self, machine: Vm) -> Hardware:
-        """The hardware that the arrived *machine* gets at its next start: edits that its QEMU has not
-        taken up travel with it."""
+        """Return the hardware for the migrated VM's next start, including pending edits."""
         kept = {disk.id for disk in self._offer.next.disks}
         return self._offer.next.model_copy(
             update={
@@ -142,9 +138,9 @@ class Adaptation:
             if not machine.snapshots:
                 changes["file"] = volumes.new_name(machine.id, disk.name, self._offer.move)
             elif disk.id not in {one.id for one in machine.disks}:
-                # Only a snapshot knows it, which keeps its layers as they were.
+                # Only a snapshot refers to this disk, so its overlays keep their names.
                 return disk.model_copy(update={**changes, "image": image.id if image else None})
             if disk.id not in self._offer.stands_on and disk.id not in self._offer.above:
-                # It is copied whole, and stands on no image here.
+                # The disk is copied in full and has no backing image here.
                 image = None
         return disk.model_copy(update={**changes, "image": image.id if image else None})

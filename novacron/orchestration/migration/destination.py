@@ -1,5 +1,4 @@
-"""The destination of a migration. It prepares everything, and takes the VM over once the source has
-handed it over."""
+"""The destination of a migration: prepares for the VM and takes it over at the handover."""
 
 from __future__ import annotations
 
@@ -65,7 +64,7 @@ from novacron.vm.storage.pools import LOCAL, Pool, Pools
 log = logging.getLogger("novacron.vm")
 
 PEER_TIMEOUT_SECONDS = 20.0
-"""Seconds without its old node after which a VM that has not arrived is given up."""
+"""An incoming migration is aborted when the source is unreachable for this long."""
 POLL_INTERVAL_SECONDS = 1.0
 PAGE_POLL_INTERVAL_SECONDS = 0.015
 
@@ -88,10 +87,10 @@ class _Arrival:
         self.passage: guest_memory.Passage | None = None
         """The stream of the guest's memory, once it has begun."""
         self.images: list[str] = []
-        """Ids there of images that the other node knows the blocks of. Then, those that can be read here."""
+        """Source ids of the images that the source has indexed; later, those readable here."""
 
     def read_pages(self) -> int:
-        """Those that were found in images."""
+        """Return how many guest memory pages were read from local images."""
         return self.passage.counts().found_pages if self.passage is not None else 0
 
 
@@ -175,8 +174,10 @@ class MigrationDestination:
         return response
 
     async def _end_earlier(self, node: str, offer: Offer) -> None:
-        """A node that offers a VM again may have given up its last attempt, and could not say so. But a dry run
-        may also come while that attempt is under way."""
+        """Abort earlier migrations of this VM that the source abandoned without notice.
+
+        The source is asked first, because a dry run may arrive during a live attempt.
+        """
         for arrival in list(self._arrivals.values()):
             if (arrival.node, arrival.offer.machine.id) == (node, offer.machine.id):
                 request = LeavingRequest(move=arrival.offer.move)
@@ -199,12 +200,12 @@ class MigrationDestination:
         arrival = self._arrivals.get(move)
         if arrival is None or arrival.node != node:
             raise VmNotFoundError(
-                "the destination no longer expects the VM", remedy="migrate it again"
+                "the destination no longer expects the VM", remedy="retry the migration"
             )
         return arrival
 
     async def _wait_for(self, arrival: _Arrival, step: trio.Event) -> None:
-        """Raises VmError: the arrival failed before *step*."""
+        """Wait for a *step* of an incoming migration. Raises VmError if the migration fails."""
         task = await _first(step.wait, partial(self._tasks.ended, arrival.task))
         if not step.is_set():
             assert isinstance(task, Task)
@@ -228,10 +229,10 @@ class MigrationDestination:
         return arrival.take_response
 
     async def _serve_found(self, node: str, request: FoundRequest) -> FoundResponse:
-        """Responds once more pages were read from images than the source knows of."""
+        """Respond once more pages have been read from images than the source knows of."""
         arrival = self._expected(node, request.move)
         with trio.move_on_after(POLL_INTERVAL_SECONDS):
-            while arrival.read_pages() <= request.read:  # noqa: ASYNC110 - C tells nobody
+            while arrival.read_pages() <= request.read:  # noqa: ASYNC110 - no event from C
                 await trio.sleep(PAGE_POLL_INTERVAL_SECONDS)
         return FoundResponse(read=arrival.read_pages())
 
@@ -283,7 +284,7 @@ class MigrationDestination:
             with trio.CancelScope(shield=True):
                 await task.record_undo(undo, self._inventory.to_record(vm))
                 self._inventory.cache(vm)
-            task.progress("making its disks")
+            task.progress("creating disks")
             for pool in self._copied_to(vm, move):
                 await transfer.claim(self._pools, pool, vm, move.id)
             anew = tuple(disk for disk in vm.disks if disk.id not in offer.above)
@@ -313,7 +314,7 @@ class MigrationDestination:
                 images=tuple(arrival.images),
             )
             arrival.prepared.set()
-            task.progress(f"coming from {arrival.node_name}")
+            task.progress(f"migrating from {arrival.node_name}")
             await self._unless_alone(arrival, partial(self._taken, arrival, guest))
             asked_at = trio.current_time()
             await self._take_over(arrival, vm, guest)
@@ -324,7 +325,7 @@ class MigrationDestination:
             await self._receipts.prune()
             kept = self._inventory.machine(vm.id)
             if kept.wanted == "running" and kept.id not in self._power.guests:
-                task.progress("starting it")
+                task.progress("starting the VM")
                 await self._power.start(kept)
             result = {"id": kept.id, "name": kept.name, "from": arrival.node_name}
             await task.commit(result=result)
@@ -344,7 +345,7 @@ class MigrationDestination:
     async def _open_images(
         self, ids: list[str], adaptation: Adaptation, guest: Guest
     ) -> dict[str, str]:
-        """Those of the other node's images that the waiting QEMU has open here, and what it calls them."""
+        """Return the QEMU block node of each of the source's images that is open here, by id."""
         if not ids:
             return {}
         found: dict[str, str] = {}
@@ -371,7 +372,7 @@ class MigrationDestination:
             ):
                 arrival.passage = passage
                 with contextlib.suppress(VmError):
-                    # Where this fails the arrival learns of it from QEMU.
+                    # QEMU reports a failure here to the migration task.
                     await migration.receive(guest, passage.fileno())
                     passage.given()
                     await migration.until_done(guest)
@@ -382,11 +383,11 @@ class MigrationDestination:
         await _first(arrival.take_requested.wait, guest.ended.wait)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.failure, guest.id)
-            raise VmError(f"the QEMU that waited for {guest.name} ended", why=why)
+            raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
 
     async def _unless_alone(self, arrival: _Arrival, wait: Callable[[], Awaitable[object]]) -> None:
-        """Wait, but not for a node that is gone, or has given the move up and could not say so."""
-        why = f"there was no answer from {arrival.node_name} for {PEER_TIMEOUT_SECONDS:g} s"
+        """Await *wait*, but raise VmError if the source is unreachable or has aborted."""
+        why = f"no response from {arrival.node_name} for {PEER_TIMEOUT_SECONDS:g} s"
 
         async def alone() -> None:
             nonlocal why
@@ -408,13 +409,14 @@ class MigrationDestination:
 
         await _first(run, alone)
         if not waited.is_set():
-            raise VmError(f"{arrival.offer.machine.name} did not arrive", why=why)
+            raise VmError(f"incoming migration of {arrival.offer.machine.name} failed", why=why)
 
     async def _take_over(self, arrival: _Arrival, vm: Vm, guest: Guest) -> None:
-        """From the record on the VM is this node's, whatever happens."""
+        """Take ownership of the migrated VM and resume it. Saving its record is the commit point."""
         move = vm.move
         assert move is not None
-        # The source deletes its copy on this node's word, and its QEMU ignores a failed last flush.
+        # The source deletes its copy once this node confirms, and its QEMU ignores a failed final
+        # flush.
         await mirroring.flush_exports(guest, exports_of(vm, move.shared))
         await mirroring.close_exports(guest)
         if arrival.offer.running:
@@ -423,7 +425,7 @@ class MigrationDestination:
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
         vm = vm.with_hardware(self._fit(arrival.offer).next_hardware(vm))
         if arrival.goes_on:
-            # A node that dies behind the record lets the guest go on when it is back.
+            # If the node crashes after saving the record, it resumes the guest on restart.
             await trio.to_thread.run_sync((guest.directory / live_layers.MARK).touch)
         generation = next_generation(arrival.offer.machine.current_generation())
         vm = vm.model_copy(update=arrived | {"generation": generation})
@@ -444,7 +446,7 @@ class MigrationDestination:
             await guest.settled.wait()
 
     async def _end_arrival(self, step: EndArrival) -> None:
-        """Roll back an arrival before the takeover, and complete one after it."""
+        """Roll back an incoming migration before the takeover, or complete it afterwards."""
         vm = self._inventory.machines.get(step.id)
         if vm is None or vm.move is None or vm.move.id != step.move:
             return
@@ -473,7 +475,7 @@ class MigrationDestination:
 
 
 async def _first(*waits: Callable[[], Awaitable[object]]) -> object:
-    """The outcome of the call that returns first; the others are given up."""
+    """Return the result of the call that finishes first, and cancel the others."""
     found: list[object] = []
     async with trio.open_nursery() as nursery:
 

@@ -1,4 +1,4 @@
-"""Ends a migration on its source when the destination is gone or has given up, wherever the source waits."""
+"""Aborts a migration on the source when the destination fails or becomes unreachable."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class DestinationWatch:
         self._migration_id = migration_id
         self._scope = trio.CancelScope()
         self.prepared = False
-        """Whether the destination waits for disks and memory. Until then, it answers a call with its failure."""
+        """Whether the destination awaits disks and memory. Until then, calls report its failure."""
         self.failure: VmError | None = None
 
     def stop(self) -> None:
@@ -48,20 +48,20 @@ class DestinationWatch:
             except VmNotFoundError:
                 await trio.sleep(GRACE_SECONDS)
                 return VmError(
-                    "the VM stays on this node",
+                    "migration aborted, the VM stays on this node",
                     why=f"the migration failed or was cancelled on {name}",
                     remedy=f"see the tasks of {name}, then migrate again",
                 )
             except NovaCronError:
                 continue
         return VmError(
-            "the VM stays on this node",
-            why=f"there was no response from {name} for {PEER_TIMEOUT_SECONDS:g} s",
+            "migration aborted, the VM stays on this node",
+            why=f"no response from {name} for {PEER_TIMEOUT_SECONDS:g} s",
             remedy=f"check {name} and restore connectivity, then migrate again",
         )
 
     async def _poll(self) -> None:
-        """Raises VmNotFoundError: the destination no longer expects the VM."""
+        """Poll the destination. Raises VmNotFoundError if it no longer expects the VM."""
         if self.prepared:
             # Every release answers this at once: any number of pages is more than -1.
             request = FoundRequest(move=self._migration_id, read=-1)

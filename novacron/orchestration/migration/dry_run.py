@@ -1,4 +1,4 @@
-"""The dry run of a migration: would it fit, and how long would it take."""
+"""Dry run of a migration: checks the destination and estimates the duration."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 
 ALONE = 0.999
-"""Its part of a link on which a move is alone, but for rounding."""
+"""Share of the link at which a migration has it to itself, allowing for rounding."""
 
 
 async def dry_run(
@@ -41,11 +41,14 @@ async def dry_run(
     *,
     patient: bool,
 ) -> JsonObject:
-    """*guest*: the machine's, where it would go on running. *patient*: as for :func:`link_band`."""
+    """Check whether a VM can migrate to *node*, and estimate the duration and downtime.
+
+    *guest* is set for a live migration. See :func:`link_band` for *patient*.
+    """
     request = offer.model_copy(update={"dry_run": True, "report": True})
     response = await OFFER.call(peers, node.id, request)
     load = await load_of(hypervisor, node, offer, response, guest)
-    # A node that knows no checks has refused by now what does not fit.
+    # An older release returns no checks; it raises an error instead.
     checks = [_checked(one) for one in response.checks]
     found: JsonObject = {
         "vm": offer.machine.name,
@@ -76,7 +79,7 @@ async def dry_run(
     backlog = peers.pba.backlog(node.id) if peers.pba is not None and part < ALONE else 0
     behind = load._replace(files=load.files + backlog)
     _, likely, high = duration(behind, rate, written=written, limit=wanted.limit_bps)
-    # At best, those beside it are done in a moment.
+    # At best, concurrent transfers finish immediately.
     low = duration(load, link, written=written, limit=wanted.limit_bps)[0]
     expected = forecast(
         load.memory,
@@ -106,13 +109,13 @@ def _checked(check: CheckResult) -> JsonObject:
 async def load_of(
     hypervisor: Hypervisor, node: Node, offer: Offer, response: OfferResponse, guest: Guest | None
 ) -> Load:
-    """The bytes to send to *node*, given its *response* to the offer."""
+    """Return the bytes to send to *node*, given its *response* to the offer."""
     files = sum(_file_bytes(node, offer, response).values())
     if guest is None:
         return Load(files, 0, 0)
     memory = await hypervisor.memory(guest.id)
     try:
-        # What the guest has touched so far: the rest is sent as nothing.
+        # Count only the pages that the guest has touched: the rest cost nothing to send.
         used = os.fstat(memory).st_blocks * 512
         return Load(files, used, min(used, await trio.to_thread.run_sync(packed_size, memory)))
     finally:
