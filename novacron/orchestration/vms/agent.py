@@ -30,8 +30,8 @@ log = logging.getLogger("novacron.agent")
 
 LOOK = 2.0
 ROOM = 64 * MIB
-"""Free space needed to resume a VM that ran out of space (5 % of a small pool). Doubles on each
-repeat, so that a nearly full pool does not make the VM flap."""
+"""Free space needed to resume a VM that ran out of space (at most 5 % of the pool).
+Doubles on each repeat, so that a nearly full pool does not make the VM flap."""
 MOST_DOUBLINGS = 6
 TRIM_INTERVAL_SECONDS = 10.0
 
