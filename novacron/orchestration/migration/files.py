@@ -1,4 +1,4 @@
-"""Files that a migration copies as they are, ahead of the VM: its images and its snapshots."""
+"""Copies a VM's images and snapshot files to the destination ahead of the VM."""
 
 from __future__ import annotations
 
@@ -36,13 +36,12 @@ Write = Callable[[bytes], Awaitable[None]]
 
 
 def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[SnapshotFile]:
-    """Raises VmUnavailableError: the destination would lose the snapshots."""
+    """Return the requested snapshot files. Raises VmUnavailableError if *node* would lose them."""
     if offer.files and response.files is None:
         raise VmUnavailableError(
             f"{offer.machine.name} cannot migrate with its snapshots",
-            why=f"the release of {node} is older, and would lose them",
-            remedy=f"upgrade {node}, or delete them: "
-            f"novacron vm snapshots {offer.machine.name} --delete NAME",
+            why=f"{node} runs an older release that would lose the snapshots",
+            remedy=f"upgrade {node}, or delete the snapshots: novacron vm snapshots {offer.machine.name} --delete NAME",
         )
     requested = set(response.files or ())
     return [file for file in offer.files if (file.pool, file.file) in requested]
@@ -68,7 +67,7 @@ async def send_snapshots(
         nonlocal sent_bytes
         await write(data)
         sent_bytes += len(data)
-        task.progress("sending its snapshots", min(sent_bytes, total_bytes), total_bytes, "bytes")
+        task.progress("sending snapshots", min(sent_bytes, total_bytes), total_bytes, "bytes")
 
     for file in files:
         async with _sending(peers, node, f"vm.file.{move}", _head(file)) as write:
@@ -86,7 +85,7 @@ def _head(file: SnapshotFile) -> str:
 
 @contextlib.asynccontextmanager
 async def _sending(peers: Peers, node: str, service: str, head: str) -> AsyncIterator[Write]:
-    """Ends once the destination has confirmed the file. Raises VmError."""
+    """Open a stream for one file; on exit, await the destination's confirmation. Raises VmError."""
 
     async def write(data: bytes) -> None:
         await stream.send_all(data)
@@ -104,8 +103,8 @@ async def _sending(peers: Peers, node: str, service: str, head: str) -> AsyncIte
     except (trio.BrokenResourceError, ValueError) as exc:
         raise VmError(
             "the destination did not store a file of the VM",
-            why="it closed the connection",
-            remedy="check that it runs and has free space, then migrate again",
+            why="the destination closed the connection",
+            remedy="check that the destination is up and has free space, then migrate again",
         ) from exc
     raised(outcome)
 
@@ -114,10 +113,10 @@ async def _sending(peers: Peers, node: str, service: str, head: str) -> AsyncIte
 
 
 class FileReceiver:
-    """Receives the files of one migration. :meth:`end` discards what :meth:`place` has not published.
+    """Receives the image and snapshot files of one migration.
 
-    Args:
-      fit: Maps the source's pools and images to this node's, as of now.
+    :meth:`close` discards what :meth:`publish` has not published. *fit* maps the source's pools and
+    images to this node's current ones.
     """
 
     def __init__(
@@ -176,13 +175,13 @@ class FileReceiver:
     async def _take_image(self, id: str, chunks: AsyncIterator[bytes]) -> None:
         image = next((one for one in self._offer.images if one.id == id), None)
         if image is None:
-            raise VmNotFoundError("this image is not expected here")
+            raise VmNotFoundError("the image is not part of this migration")
         taken = await self._images.receive(
             "",
             image.kind,
             image.sha256,
             image.file_bytes,
-            # Disks that stand on it are to come there.
+            # The disks that it backs will be in this pool.
             self._fit().pool(image.pool),
             self._caller,
             chunks,
@@ -193,7 +192,7 @@ class FileReceiver:
     async def _take_file(self, name: str, chunks: AsyncIterator[bytes]) -> None:
         found = self._files.get(tuple(json.loads(name)))
         if found is None:
-            raise VmNotFoundError("this file is not expected here")
+            raise VmNotFoundError("the file is not part of this migration")
         adaptation = self._fit()
         driver = driver_for(self._pools, adaptation.pool(found.pool))
         await self._staging.receive(found, driver, adaptation.image(found.image), chunks)

@@ -1,4 +1,4 @@
-"""How long a move would take, from what can be measured before it."""
+"""Estimates a migration's duration from measurements taken beforehand."""
 
 from __future__ import annotations
 
@@ -18,36 +18,30 @@ from novacron.vm.qemu.guest import Guest
 
 SERVICE = "vm.rate"
 ENOUGH = 0.1
-"""Seconds of sending that tell the rate of a link."""
 FIRST, MOST = 64 * KIB, 32 * MIB
 SIZE = 8
-"""Bytes that say how many follow."""
 SAMPLE = 1
-"""Seconds in which QEMU looks at what a guest writes."""
 BEGIN = 2.0
-"""Seconds until everything is prepared at the other node."""
 SWITCH = 0.1
-"""Seconds that a guest stands still for besides the last of its memory."""
+"""Downtime in addition to sending the last dirty pages."""
 TRIAL = 5.5
-"""Seconds of load that give a link its first samples."""
+"""Duration of the load that gives a link its first bandwidth samples."""
 ENDLESS = 1 << 50
 DOUBT = 1.5
-"""By which factor a link may differ from what a moment of sending showed."""
 PIECES, PIECE = 512, 12 * KIB
-"""Three pages, so that the pieces do not all lie alike in blocks of a power of two."""
+"""Three pages, so that samples do not align with power-of-two blocks."""
 
 
 class Case(Record):
     """The inputs of a forecast, apart from the link."""
 
     begin: float
-    """Seconds before the first byte and after the last."""
     packed: float
-    """Bytes on the wire for one that :func:`packed_size` expects."""
+    """Actual wire bytes per byte that :func:`compressed_size` predicts."""
     written: float
-    """Part of what the guest writes that is sent: a page that changes little travels as a difference."""
+    """Fraction of dirtied memory that is sent: small page changes travel as deltas."""
     pages_per_second: float
-    """Bytes of memory that the hosts get through, however fast the link."""
+    """Memory throughput of the hosts, however fast the link."""
 
 
 CASES = (
@@ -55,25 +49,25 @@ CASES = (
     Case(1.0, 1.0, 0.5, 1024 * MIB),
     Case(BEGIN, 1.1, 1.0, 256 * MIB),
 )
-"""The good, the likely and the bad one."""
+"""Best, likely and worst case."""
 
 
 class Forecast(Record):
     seconds: float | None
-    """None: it may never end by itself, since the guest writes faster than the link carries."""
+    """None if the migration may not converge: the dirty rate exceeds the bandwidth."""
     downtime_seconds: float
 
 
 def forecast(
     memory: int, files: int, per_second: float, written: float, downtime: float
 ) -> Forecast:
-    """Pure.
+    """Estimate the duration and downtime of a migration.
 
     Args:
-      memory: bytes that a running guest has in use; 0: it does not run.
-      files: bytes of disks, images and snapshots.
-      written: bytes of its memory that the guest changes in a second.
-      downtime: seconds that it may stand still.
+      memory: Bytes that the guest uses; 0 if it is not running.
+      files: Bytes of disks, images and snapshots.
+      written: The guest's dirty rate, in bytes per second.
+      downtime: Maximum downtime in seconds.
     """
     seconds = BEGIN + files / per_second
     if not memory:
@@ -87,11 +81,11 @@ def forecast(
 
 
 class Load(Record):
-    """The bytes that a move has to send."""
+    """The bytes that a migration has to send."""
 
     files: int
     memory: int
-    """The memory that a running guest uses; 0: it does not run."""
+    """Memory that the guest uses; 0 if it is not running."""
     packed: int
     """The size of that memory on the wire."""
 
@@ -103,12 +97,12 @@ class Load(Record):
 def duration(
     load: Load, rate: Band, *, written: float = 0.0, limit: int = 0
 ) -> tuple[float | None, ...]:
-    """Seconds at best, most likely and at worst; each None where it may never end by itself. Pure.
+    """Return the best, likely and worst duration in seconds; None if it may not converge.
 
     Args:
-      rate: bytes a second that the move gets of its link.
-      written: as for :func:`forecast`.
-      limit: most bytes a second for the memory; 0: no limit.
+      rate: The migration's share of the link, in bytes per second.
+      written: The guest's dirty rate, in bytes per second.
+      limit: Rate limit for memory, in bytes per second; 0 for none.
     """
     found = []
     for case, per_second in zip(CASES, reversed(rate), strict=True):
@@ -120,9 +114,11 @@ def duration(
 
 
 async def link_band(peers: Peers, node: str, size: int, *, patient: bool) -> tuple[Band, bool]:
-    """Bytes a second of the link while it carries *size* bytes, and whether that is predicted from its
-    samples. A link without any is tried; *patient*: for long enough to have some, unless the move itself
-    would be over by then."""
+    """Return a link's bytes per second for a transfer of *size*, and whether that is predicted.
+
+    A link without samples is probed; with *patient*, for long enough to collect samples, unless the
+    migration would finish sooner.
+    """
     pba = peers.pba
     if pba is not None and (band := await pba.rate(node, size)):
         return band, True
@@ -144,7 +140,7 @@ async def _fill(peers: Peers, node: str) -> None:
 
 
 def packed_size(memory: int) -> int:
-    """Estimate the compressed size of the file *memory* from samples all over it. Blocks."""
+    """Estimate the compressed size of the file *memory* by sampling it. Blocks."""
     size = os.fstat(memory).st_size
     step = max(1, size // PIECES // PIECE) * PIECE
     pieces = (os.pread(memory, PIECE, offset) for offset in range(0, size, step))
@@ -153,19 +149,19 @@ def packed_size(memory: int) -> int:
 
 
 async def link_rate(peers: Peers, node: str) -> float:
-    """Bytes a second that reach the other node, which must serve :data:`SERVICE`."""
+    """Measure the bytes per second to a *node*, which must serve :data:`SERVICE`."""
     data = os.urandom(MIB)
     size = FIRST
     async with await peers.open_stream(node, SERVICE) as stream:
         while True:
             began = trio.current_time()
-            # A link may collapse under a piece that was sized for its good moment.
+            # The link may collapse during a chunk that was sized for its best rate.
             with trio.move_on_after(TRIAL):
                 await stream.send_all(size.to_bytes(SIZE, "big"))
                 for start in range(0, size, MIB):
                     await stream.send_all(data[: size - start])
                 if not await stream.receive_some(1):
-                    raise VmError("the other node hung up")
+                    raise VmError("the destination closed the connection")
             took = trio.current_time() - began
             if took >= ENOUGH or size >= MOST:
                 return size / took
@@ -173,7 +169,7 @@ async def link_rate(peers: Peers, node: str) -> float:
 
 
 async def serve_rate(stream: trio.abc.HalfCloseableStream) -> None:
-    """Answer each piece once all of it is there."""
+    """Serve a bandwidth probe: acknowledge each chunk once it is fully received."""
     left = 0
     head = b""
     while data := await stream.receive_some(MIB):
@@ -191,7 +187,10 @@ async def serve_rate(stream: trio.abc.HalfCloseableStream) -> None:
 
 
 async def written_rate(guest: Guest) -> float:
-    """Bytes of its memory that the guest changes in a second. Not while it moves: both would be slower."""
+    """Measure the guest's memory dirty rate in bytes per second.
+
+    Do not call during a migration: each would slow the other down.
+    """
     await guest.execute("calc-dirty-rate", {"calc-time": SAMPLE})
     while True:
         await trio.sleep(SAMPLE / 4)

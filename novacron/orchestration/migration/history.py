@@ -1,9 +1,8 @@
-"""Carries what a node knows of a VM besides its spec: start time, restarts, last exit, counters, graphs, the
-state of its replica and its console log.
+"""Migrates a VM's history: uptime, restarts, last exit, metrics, replica state and console log.
 
-This runs beside the handover, and no failure of it changes a migration's outcome. Nothing is sent while the
-guest is paused for the switch-over. The history goes ahead of the disks, so that it is there when the VM
-arrives. What has grown since then follows when the guest runs again, and so does the console log.
+This runs alongside the handover, and its failure never affects the migration. Nothing is sent
+during the downtime. The history is sent before the disks, so that it is in place when the VM
+arrives. Later additions and the console log follow once the guest has resumed.
 """
 
 from __future__ import annotations
@@ -59,13 +58,13 @@ class ReplicaStates(Protocol):
 
 class VmHistory(PeerMessage):
     started_at: FiniteFloat | None = None
-    """None: it does not run."""
+    """None if the VM is not running."""
     restarts: int = 0
     last_exit: str | None = None
     crashed_at: FiniteFloat | None = None
     addresses: tuple[str, ...] = ()
     counters: dict[str, Annotated[FiniteFloat, Field(ge=0)]] = Field(default_factory=dict)
-    """What each counter's metric has reached, less what the guest itself keeps counting."""
+    """The value of each counter metric, minus what the guest itself keeps counting."""
 
 
 class HistoryRequest(MigrationRef):
@@ -86,10 +85,10 @@ CONSOLE_LOG = PeerCall("vm.console_log", ConsoleLogRequest, Empty)
 
 
 class _Carried(Stored):
-    """A history as the destination stores it for its next run."""
+    """A VM's history as the destination stores it across node restarts."""
 
     process: tuple[int, int] | None
-    """The id and the start of the QEMU that it belongs to; None: the VM is stopped."""
+    """Pid and start time of the QEMU that it belongs to; None if the VM is stopped."""
     history: VmHistory
 
 
@@ -126,11 +125,14 @@ class HistoryCarrier:
     # --- The source --------------------------------------------------------------------------------
 
     async def send_ahead(self, vm: Vm, move: Move) -> None:
-        """Call once the destination is prepared. Raises nothing."""
+        """Send the VM's history once the destination is prepared. Never raises."""
         await _attempt("history", vm, move, self._send_history, HISTORY_SECONDS)
 
     async def send_rest(self, vm: Vm, move: Move) -> None:
-        """Call once the destination has the VM, before its QEMU and its files go here. Raises nothing."""
+        """Send the final history and console log after the handover. Never raises.
+
+        Call before the source's QEMU and files are removed.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_attempt, "history", vm, move, self._send_history, HISTORY_SECONDS)
             await _attempt("console log", vm, move, self._send_console_log, CONSOLE_SECONDS)
@@ -167,7 +169,7 @@ class HistoryCarrier:
         vm = self._inventory.machines.get(request.id)
         move = vm.move if vm is not None else None
         if move is None or (move.id, move.node) != (request.move, node):
-            raise VmNotFoundError("the VM was deleted on the destination, or has migrated on")
+            raise VmNotFoundError("the VM was deleted on the destination, or has migrated again")
         return move
 
     async def _serve_history(self, node: str, request: HistoryRequest) -> Empty:
@@ -177,7 +179,7 @@ class HistoryCarrier:
             if arriving:
                 self._apply(id, request.history, guest)
                 self._replicas.inherit(id, request.replica)
-                # A fail-over may have left the log of an earlier stay, which does not precede this one.
+                # A fail-over may have left an unrelated log from an earlier run here.
                 await trio.to_thread.run_sync(console_log.clear, self._hypervisor.directory(id))
                 await self._store(id, request.history, guest)
             elif guest is not None and guest.carried_counters is not None:
@@ -187,7 +189,7 @@ class HistoryCarrier:
         return Empty()
 
     async def _continue_counters(self, guest: Guest, request: HistoryRequest) -> None:
-        # A source that has restarted meanwhile knows less than it has sent ahead.
+        # A source that has restarted since may report less than it sent ahead.
         counters = dict(guest.carried_counters or {})
         for name, value in request.history.counters.items():
             counters[name] = max(value, counters.get(name, 0.0))
@@ -222,7 +224,7 @@ class HistoryCarrier:
         await trio.to_thread.run_sync(write_atomically, path, content)
 
     async def restore(self) -> None:
-        """Give the VMs that have migrated here their history again, once the running ones are adopted."""
+        """Reload the history of VMs that migrated here. Call after adopting the running VMs."""
         vms = self._inventory.machines.values()
         paths = [(vm.id, self._hypervisor.directory(vm.id) / CARRIED) for vm in vms if vm.move]
         if not paths:
@@ -250,7 +252,7 @@ async def _attempt(
                 try:
                     await send(vm, move)
                 except UnknownRequestError:
-                    why = "its release is older"
+                    why = "that node runs an older release"
                     break
                 except VmNotFoundError as exc:
                     why = exc.what
@@ -259,7 +261,7 @@ async def _attempt(
                     why = exc.what
                 else:
                     return
-        text = "the %s of a VM did not reach %s: %s"
+        text = "cannot send the VM's %s to %s: %s"
         log.warning(text, what, move.node_name, why, extra={"vm": vm.name})
 
 
@@ -270,7 +272,7 @@ def _process_of(guest: Guest | None) -> tuple[int, int] | None:
 def _read(paths: Iterable[tuple[str, Path]]) -> dict[str, _Carried]:
     found = {}
     for id, path in paths:
-        # It is gone once the VM was started anew, and a power cut may have emptied it.
+        # A restart of the VM deletes the file, and a power cut may have emptied it.
         with contextlib.suppress(OSError, ValueError):
             if path.is_file():
                 found[id] = _Carried.model_validate_json(path.read_bytes())
@@ -282,7 +284,7 @@ def _pack(data: bytes) -> str:
 
 
 def _unpack(text: str) -> bytes:
-    """Raises VmInvalidError."""
+    """Decode and decompress base64 text. Raises VmInvalidError."""
     try:
         return zlib.decompressobj().decompress(base64.b64decode(text), console_log.KEPT_BYTES)
     except (ValueError, zlib.error) as exc:

@@ -1,4 +1,4 @@
-"""Indexes of the images that machines stand on, made before these move: a move never waits for one."""
+"""Builds page indexes of backing images in the background, so that no migration waits for one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from novacron.vm.storage.pools import Pool, Pools
 log = logging.getLogger("novacron.orchestration")
 
 LOOK = 10.0
-"""Seconds between two looks for images without one."""
 
 
 class ImageIndexer:
@@ -25,7 +24,7 @@ class ImageIndexer:
         self._pools = pools
         self._peers = peers
         self._seen: set[str] = set()
-        """Ids of images that have one, or cannot get one, which is said once."""
+        """Ids of images that are indexed or failed to index; a failure is logged once."""
 
     async def run(self) -> None:
         while True:
@@ -34,7 +33,7 @@ class ImageIndexer:
                 await self.look()
 
     async def look(self) -> None:
-        """Make what is missing, one after the other."""
+        """Build the missing page indexes, one at a time."""
         used = {disk.image for one in self._inventory.machines.values() for disk in one.disks}
         for image in list(self._inventory.images.values()):
             if image.kind == "disk" and image.id in used - self._seen:
@@ -42,11 +41,15 @@ class ImageIndexer:
                 try:
                     await self._make(self._pools.get(image.pool), image)
                 except (NovaCronError, OSError) as exc:
-                    log.warning("machines on the image %s move in more bytes: %s", image.name, exc)
+                    log.warning(
+                        "cannot index image %s, so migrating its VMs will send more data: %s",
+                        image.name,
+                        exc,
+                    )
 
     async def _make(self, pool: Pool, image: Image) -> None:
         if not await trio.to_thread.run_sync(image_index.exists, pool, image):
             await image_index.make(pool, image)
         if image.id not in self._inventory.images:
-            # Deleted meanwhile, with all that was there then.
+            # The image was deleted during indexing, which leaves this index behind.
             await image_index.remove(pool, image)

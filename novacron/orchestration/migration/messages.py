@@ -25,7 +25,7 @@ class OfferResponse(PeerMessage):
     missing: tuple[str, ...] = ()
     """Ids of the images to send."""
     files: tuple[tuple[str, str], ...] | None = None
-    """Pool and name of the snapshot files to send. None: the release cannot take snapshots."""
+    """Pool and name of the snapshot files to send. None if the release cannot receive them."""
 
 
 class MigrationRef(PeerMessage):
@@ -44,7 +44,7 @@ class PrepareResponse(PeerMessage):
     shared: tuple[str, ...]
     """The source's pools in which the files stay."""
     images: tuple[str, ...] = ()
-    """Those of the request that the destination can read pages from."""
+    """The requested images from which the destination can read pages."""
 
 
 class TakeRequest(MigrationRef):

@@ -1,4 +1,4 @@
-"""Figures of machines that leave this node."""
+"""Metrics of outgoing migrations."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from novacron.observe import Counter, Histogram
 
 MOVES = Counter(
     "novacron_vm_moves_total",
-    "Machines that were to move to another node, by how that ended: done, failed, cancelled.",
+    "Outgoing VM migrations, by result: done, failed, cancelled.",
     ("result",),
 )
 # Prometheus sees no increase in a series that begins with 1.
@@ -14,17 +14,16 @@ for _result in ("done", "failed", "cancelled"):
     MOVES.inc(_result, by=0)
 BYTES = Counter(
     "novacron_vm_move_bytes_total",
-    "Bytes sent to other nodes for machines that move, by what they are: memory, disks, files "
-    "(images and snapshots).",
+    "Bytes sent for VM migrations, by part: memory, disks, files (images and snapshots).",
     ("part",),
 )
 SECONDS = Histogram(
     "novacron_vm_move_seconds",
-    "Time until a machine was at the other node.",
+    "Duration of outgoing VM migrations.",
     buckets=(1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3000.0, 10000.0),
 )
 DOWNTIME = Histogram(
     "novacron_vm_move_downtime_seconds",
-    "Time that a running machine stood still while it changed over.",
+    "Downtime of running VMs during migration.",
     buckets=(0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0),
 )

@@ -22,7 +22,7 @@ def _state_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
 
 
 def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
-    """For the destination: the name of each NBD export, with QEMU's node."""
+    """Return the QEMU block node of each NBD export that the destination serves, by name."""
     disks = {disk.name: f"disk-{disk.name}" for disk in _disks(vm, shared)}
     return disks | {node: node for node in _state_nodes(vm, shared)}
 
@@ -34,15 +34,18 @@ async def mirrors_of(
     changes_only: Collection[str],
     shared: Collection[str],
 ) -> list[Mirror]:
-    """For the source. Raises VmConflictError: QEMU does not write to the recorded overlay of a disk."""
+    """Return the block devices that the source mirrors to the destination.
+
+    Raises VmConflictError if QEMU is not writing to a disk's recorded overlay.
+    """
     found = []
     for disk in _disks(vm, shared):
         node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
         if node is None:
             raise VmConflictError(
                 f"cannot migrate {vm.name}",
-                why=f"its QEMU does not have the disk {disk.name} open",
-                remedy="restart it, or migrate it with --offline",
+                why=f"QEMU does not have disk {disk.name} open",
+                remedy="restart the VM, or migrate it with --offline",
             )
         found.append(Mirror(disk.name, node, disk.name in changes_only))
     return found + [Mirror(node, node, changes_only=False) for node in _state_nodes(vm, shared)]

@@ -1,4 +1,4 @@
-"""The offer: the source's account of a VM that is to migrate."""
+"""The migration offer: the source's description of the VM to migrate."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ class Offer(PeerMessage):
     move: str = Field(pattern=ID_PATTERN)
     """The migration's id."""
     machine: Vm
-    """With the hardware that its QEMU has."""
+    """The VM, with the hardware that its QEMU currently has."""
     next: Hardware
-    """The hardware that it gets at its next start."""
+    """The hardware for the VM's next start."""
     used_bytes: dict[str, int] = Field(default_factory=dict)
-    """The space that each disk takes, by its id, without its backing files."""
+    """Space used per disk id, excluding backing files."""
     images: tuple[Image, ...] = ()
     stands_on: dict[str, str] = Field(default_factory=dict)
-    """Id of a disk to that of the image that is its backing file."""
+    """Id of the backing image, by disk id."""
     accelerator: str = ""
     memory_bytes: int = 0
     """The RAM size of its QEMU."""
@@ -42,14 +42,14 @@ class Offer(PeerMessage):
     shared: tuple[str, ...] = ()
     """The source's ``vm.shared_pools``. Nodes without pool probes take these names on trust."""
     same_storage: dict[str, str] | None = None
-    """A pool of the source to the destination's name for the same storage, proven by a probe. None: the
-    source cannot probe."""
+    """The destination's name for each source pool that a probe proved shared. None if the source
+    cannot probe."""
     files: tuple[SnapshotFile, ...] = ()
     """The files of its snapshots, each after its backing file."""
     above: dict[str, str] = Field(default_factory=dict)
-    """Id of a disk to the one of *files* that is its backing file."""
+    """The entry of *files* that is a disk's backing file, by disk id."""
     cpu: OfferedCpu | None = None
-    """The CPU of the running guest. None: it is stopped, or its node is of an earlier release."""
+    """The running guest's CPU. None if the VM is stopped or the source runs an older release."""
 
     dry_run: bool = Field(False, alias="try")
     report: bool = False
@@ -61,7 +61,7 @@ class Offer(PeerMessage):
     def _check_files_are_its_own(self) -> Self:
         vm = self.machine
         if not re.fullmatch(ID_PATTERN, vm.id):
-            raise ValueError(f"{vm.id} is no id")
+            raise ValueError(f"invalid VM id {vm.id}")
         names = {file.file for file in self.files} | {one.below for one in self.files if one.below}
         names |= set(self.above.values())
         for snapshot in vm.snapshots:
@@ -75,7 +75,7 @@ class Offer(PeerMessage):
         return self
 
     def check_cpu(self, here: GuestCpu) -> None:
-        """Raises VmUnavailableError: the running guest cannot continue on the CPU *here*."""
+        """Raise VmUnavailableError if the running guest cannot continue on the CPU *here*."""
         if self.cpu is not None:
             source = GuestCpu(self.cpu.vendor, frozenset(self.cpu.features))
             check_cpu(self.machine.name, source, here)
@@ -84,5 +84,5 @@ class Offer(PeerMessage):
 
     @property
     def runs_there(self) -> bool:
-        """Whether it continues, or is started, on the destination."""
+        """Whether the VM resumes or starts on the destination."""
         return self.running or self.machine.wanted == "running"

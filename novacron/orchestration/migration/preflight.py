@@ -61,8 +61,10 @@ class Preflight:
     async def run(
         self, offer: Offer, adaptation: Adaptation, *, files_received: bool = False
     ) -> list[Check]:
-        """Every part, whatever is wrong with the others. *files_received*: the snapshots are here, and
-        need no more space."""
+        """Run every migration check, even after one has failed.
+
+        With *files_received*, the snapshots are already here and need no more space.
+        """
         vm = adaptation.machine()
         parts: dict[Part, Callable[[Offer, Adaptation, Vm], Awaitable[str]]] = {
             "node": self._node,
@@ -85,21 +87,20 @@ class Preflight:
 
     async def _node(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         if vm.id in self._inventory.machines:
-            raise VmConflictError(f"{vm.name} is on this node already")
-        return "it accepts VMs"
+            raise VmConflictError(f"{vm.name} is already on this node")
+        return "accepts VMs"
 
     async def _processor(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         model = vm.cpu_model or CPU_MODEL
         if not offer.runs_there:
-            return f"{model}, and it is not to run there now"
+            return f"{model} (not checked: the VM stays stopped)"
         facts = await self._hypervisor.facts()
         accelerator = facts.accelerator.name
         if offer.running and accelerator != offer.accelerator:
             raise VmUnavailableError(
-                f"{vm.name} cannot migrate here live",
-                why=f"it runs on {offer.accelerator}, and VMs here on {accelerator}: "
-                f"{facts.accelerator.why}",
-                remedy="migrate it with --offline",
+                f"cannot live-migrate {vm.name} to this node",
+                why=f"the VM uses {offer.accelerator}, but this node uses {accelerator}: {facts.accelerator.why}",
+                remedy="migrate the VM with --offline",
             )
         qemu = facts.qemu
         machine_type = bootable_machine_type(qemu, vm.machine_type)
@@ -114,7 +115,7 @@ class Preflight:
             return f"{text}; not checked in advance: {exc}"
         except VmInvalidError as exc:
             raise VmUnavailableError(
-                f"QEMU {qemu.text} here refuses the CPU model {model}",
+                f"QEMU {qemu.text} on the destination rejects CPU model {model}",
                 why=exc.why,
                 remedy=f"run `novacron vm edit {vm.name} --cpu-model auto`, then migrate it "
                 "with --offline",
@@ -122,22 +123,22 @@ class Preflight:
         if offer.running:
             offer.check_cpu(cpu)
             if offer.cpu is None:
-                text += "; vendors not compared: the source node is of an earlier release"
+                text += "; vendors not compared: the source runs an older release"
         return text
 
     async def _memory(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         wanted = readable(vm.memory_bytes)
         if not offer.runs_there:
-            return f"{wanted}, and it is not to run there now"
+            return f"{wanted} (not checked: the VM stays stopped)"
         running = self._power.running()
         if offer.running:
             facts = await self._hypervisor.facts()
             size = command_line.memory_bytes(vm, facts.accelerator.name, facts.qemu.version)
             if size != offer.memory_bytes:
                 raise VmUnavailableError(
-                    f"{vm.name} cannot migrate here live",
-                    why=f"QEMU {facts.qemu.text} here would give it a different RAM size",
-                    remedy="migrate it with --offline, or have one version of QEMU on both nodes",
+                    f"cannot live-migrate {vm.name} to this node",
+                    why=f"QEMU {facts.qemu.text} on the destination would give the VM a different RAM size",
+                    remedy="migrate the VM with --offline, or install the same QEMU version on both nodes",
                 )
         view = self._admission.view(running)
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
@@ -154,20 +155,20 @@ class Preflight:
         found = []
         for name in sorted(transfer.owned_pools(vm)):
             if name in adaptation.stays.values():
-                found.append(f"those in the pool {name} stay where they are")
+                found.append(f"disks in shared pool {name} are not copied")
                 continue
             size = sum(sizes.get(one.id, 0) for one in vm.disks if one.pool == name)
             size += sum(size for pool, size in kept if pool == name)
             pool = self._pools.get(name)
             await self._pools.require(pool, size, vm.name)
             free = (await self._pools.space(pool)).free_bytes
-            found.append(f"{readable(size)} of {readable(free)} in the pool {name}")
+            found.append(f"{readable(size)} of {readable(free)} in pool {name}")
         return ", ".join(found)
 
     async def _check_storage(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> None:
-        """Pools in which the files stay must show them, and pools that get a copy must not."""
+        """Check that shared pools contain the VM's files, and that target pools do not."""
         if vm.id in self._inventory.machines:
-            return  # The check of the node refuses that, and the files are this node's.
+            return  # The node check rejects this case, and the files are this node's.
         owned, stays = transfer.owned_pools(vm), set(adaptation.stays.values())
         await self._pools.require_present(owned)
         unproven = adaptation.declared - adaptation.stays.keys()
@@ -183,7 +184,7 @@ class Preflight:
         ports = [port for nic in vm.nics for port in nic.publish]
         named = ", ".join(join_address(port.host_address, port.host_port) for port in ports)
         if not ports:
-            return "no ports of the host"
+            return "no published ports"
         if not offer.runs_there:
-            return f"{named}, and it is not to run there now"
+            return f"{named} (not checked: the VM stays stopped)"
         return f"{named}: free"

@@ -1,4 +1,4 @@
-"""Deadlines and floors of moves: what is promised before one, and what came of it."""
+"""Migration deadlines and minimum rates: what is promised, and how it turns out."""
 
 from __future__ import annotations
 
@@ -16,17 +16,16 @@ from novacron.vm.errors import VmConflictError
 
 
 def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
-    """The promise that is stored with the task of a move.
+    """Return the deadline and rate promise to store with a migration task.
 
-    Raises:
-      VmConflictError: the deadline cannot be kept even at best.
+    Raises VmConflictError if the deadline cannot be met even in the best case.
     """
     within, low = wanted.deadline_seconds, plan["seconds_low"]
     if within is not None and low is not None and low > within:
         raise VmConflictError(
-            f"{plan['vm']} cannot be on {plan['node']} in {round(within, 1):g} s",
-            why=f"it takes about {math.ceil(low)} s at best",
-            remedy="give a later time, or move it without one",
+            f"cannot migrate {plan['vm']} to {plan['node']} within {round(within, 1):g} s",
+            why=f"the migration takes about {math.ceil(low)} s at best",
+            remedy="set a later deadline, or migrate without one",
         )
     return Promise(
         deadline_at=None if within is None else asked_at + within,
@@ -40,7 +39,7 @@ def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
 
 @contextlib.contextmanager
 def sharing(peers: Peers, move: str, vm_name: str, arguments: Migrate) -> Iterator[MoveFlow]:
-    """Within it the streams of the migration *move* have their share of the link."""
+    """Allocate a share of the link to a migration's streams for the duration of the block."""
     given = arguments.promise or Promise()
     flow = MoveFlow(
         arguments.node,
@@ -54,7 +53,7 @@ def sharing(peers: Peers, move: str, vm_name: str, arguments: Migrate) -> Iterat
 
 
 def outcome(given: Promise | None, flow: MoveFlow) -> JsonObject:
-    """For the result of a migration that has just ended."""
+    """Return the promised and measured figures for a finished migration's result."""
     if given is None:
         return {}
     early = None if flow.deadline_at is None else round(flow.deadline_at - time.time(), 3)

@@ -1,7 +1,7 @@
-"""The migrations in which this node took a VM over.
+"""Receipts of the migrations in which this node took a VM over.
 
-A source that missed the response asks later, and resumes its own copy if it hears no. The VM's record cannot
-answer that: the VM may have migrated on, failed over or been deleted in between.
+A source that missed the response asks again later, and resumes its own copy if there is no receipt.
+The VM's record is no substitute: the VM may since have migrated, failed over or been deleted.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Receipts:
         self._records = records
 
     async def has(self, move: str) -> bool:
-        # By the key: a "no" for a damaged receipt would have the VM run twice.
+        # Check only the key: ignoring a corrupt receipt would let the VM run twice.
         return move in await self._records.ids(KIND)
 
     async def store(self, move: str, *changes: Change) -> None:

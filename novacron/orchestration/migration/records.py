@@ -7,7 +7,7 @@ from novacron.vm.spec import Move, Stored
 
 
 class Promise(Stored):
-    """What the operator was told about a migration with a deadline or a minimum rate."""
+    """The estimate given to the operator for a migration with a deadline or minimum rate."""
 
     deadline_at: float | None = None
     floor_bps: int = 0
@@ -34,7 +34,7 @@ class Stay(UndoStep):
     id: str
     move: Move
     stopped: bool
-    """Whether a QEMU of the VM, if there is one, was started for its disks alone."""
+    """Whether the VM's QEMU, if any, was started only to serve its disks."""
 
 
 class Settle(TaskArguments):

@@ -1,4 +1,4 @@
-"""Finds out which pools of a VM the destination mounts too."""
+"""Detects which of a VM's pools the destination also mounts."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ WITHDRAW_TIMEOUT_SECONDS = 10.0
 
 def not_the_same_pool(pool: str) -> VmUnavailableError:
     return VmUnavailableError(
-        f"the pool {pool} is different storage on the two nodes",
-        why="both list it in vm.shared_pools, but the destination does not see the source's files",
+        f"pool {pool} is different storage on the two nodes",
+        why="both list the pool in vm.shared_pools, but the destination does not see the source's files",
         remedy="mount the same directory on both, or remove it from vm.shared_pools to copy the VM",
         key="vm.shared_pools",
     )
@@ -44,12 +44,12 @@ class SharedStorage:
         self._peers = peers
         self._sharing = sharing
         self.probing: set[str] = set()
-        """Migration ids of stand-in VMs. Their destination discards its file unless they count as under way."""
+        """Migration ids of probe VMs. The destination discards the file unless they are active."""
 
     async def describe(self, offer: Offer, node: Node) -> Offer:
-        """*offer* with the pools that *node* is proven to share.
+        """Return *offer* with the pools that *node* is proven to share.
 
-        Raises VmError: a pool is absent on either node, or *node* would damage the VM's files.
+        Raises VmError if a pool is missing on either node, or *node* would damage the VM's files.
         """
         pools = [self._pools.get(name) for name in sorted(transfer.owned_pools(offer.machine))]
         same: dict[str, str] = {}
@@ -81,11 +81,11 @@ class SharedStorage:
             return ()
 
     async def _probe_earlier_release(self, node: Node, pool: Pool) -> bool:
-        """Whether a node without pool probes shares *pool*.
+        """Return whether a node of a release without pool probes shares *pool*.
 
-        Such a node goes by names. If it mounts the pool without listing it as shared, it fails to create the
-        disks and its rollback deletes the source's. So it is first sent one file of an empty stand-in VM:
-        that shows up in *pool* exactly if both have the same storage.
+        Such a node goes by names. If it mounts the pool without listing it as shared, it fails to
+        create the disks and its rollback deletes the source's. So it is first sent one file of an
+        empty probe VM, which appears in *pool* only if both have the same storage.
         """
         vm = Vm(name=f"pool-probe-{secrets.token_hex(4)}", memory_bytes=MIB, pool=pool.name)
         content = vm.id.encode()
@@ -93,7 +93,7 @@ class SharedStorage:
         file = SnapshotFile(pool=pool.name, file=name, size_bytes=len(content))
         offer = Offer(move=new_id(), machine=vm, next=vm.hardware(), files=(file,))
         as_shared = offer.model_copy(update={"shared": (pool.name,), "dry_run": True})
-        # It asks for no file of a pool that it lists as shared.
+        # The node requests no files from a pool that it lists as shared.
         listed_there = (await OFFER.call(self._peers, node.id, as_shared)).files == ()
         self.probing.add(offer.move)
         try:
@@ -108,13 +108,13 @@ class SharedStorage:
             self.probing.discard(offer.move)
             with (
                 trio.move_on_after(WITHDRAW_TIMEOUT_SECONDS, shield=True),
-                contextlib.suppress(NovaCronError),  # It gives up by itself as well.
+                contextlib.suppress(NovaCronError),  # The destination also times out.
             ):
                 await WITHDRAW.call(self._peers, node.id, MigrationRef(move=offer.move, id=vm.id))
         if same and not listed_there:
             raise VmConflictError(
-                f"{node.name} mounts the pool {pool.name} without listing it as shared",
-                why="its release would copy the VM's disks onto themselves, and then delete them",
+                f"{node.name} mounts pool {pool.name} without listing it as shared",
+                why="that node's release would copy the VM's disks onto themselves, then delete them",
                 remedy=f"add {pool.name} to vm.shared_pools on {node.name}, or upgrade that node",
                 key="vm.shared_pools",
             )
