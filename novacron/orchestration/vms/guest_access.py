@@ -22,15 +22,13 @@ from novacron.vm.spec import Vm
 
 
 class GuestAccess:
-    """Connects callers to the guests of this node."""
-
     def __init__(self, inventory: Inventory, hypervisor: Hypervisor, power: Power) -> None:
         self._inventory = inventory
         self._hypervisor = hypervisor
         self._power = power
 
     async def execute(self, request: Execute) -> JsonObject:
-        """Run a program in the guest. Its output is whole, or this raises."""
+        """Run a program in the guest and return its exit code and complete output."""
         vm, guest = self._running(request.vm)
         if guest.state == "paused":
             raise VmConflictError(
@@ -49,33 +47,33 @@ class GuestAccess:
         }
 
     async def log(self, wanted: ReadLog) -> JsonObject:
-        """The end of what the serial console showed."""
+        """Return the tail of the VM's serial console log."""
         machine = self._inventory.machine(wanted.vm)
         directory = self._hypervisor.directory(machine.id)
         try:
             shown = await trio.to_thread.run_sync(console_log.tail, directory, wanted.bytes)
         except OSError as exc:
             why = exc.strerror or ""
-            raise VmUnavailableError("cannot read the console's log", why=why) from exc
+            raise VmUnavailableError("cannot read the console log", why=why) from exc
         return {"text": shown.decode(errors="replace")}
 
     async def console(self, reference: str) -> trio.SocketStream:
-        """The serial console. QEMU has one client there at a time."""
+        """Connect to the VM's serial console. QEMU accepts one client at a time."""
         _, guest = self._running(reference)
         return await connect(guest.directory / CONSOLE)
 
     async def screen(self, reference: str) -> trio.SocketStream:
-        """The screen, in VNC's protocol."""
+        """Connect to the VM's VNC display."""
         machine, guest = self._running(reference)
         if machine.display != "vnc":
             raise VmConflictError(
-                f"{machine.name} has no screen",
-                remedy=f"novacron vm edit {machine.name} --display vnc, then restart it",
+                f"{machine.name} has no VNC display",
+                remedy=f"run `novacron vm edit {machine.name} --display vnc`, then restart the VM",
             )
         return await connect(guest.directory / SCREEN)
 
     async def port(self, reference: str, port: int) -> trio.abc.HalfCloseableStream:
-        """A TCP port of the guest."""
+        """Connect to a TCP port of the guest."""
         _, guest = self._running(reference)
         return await guest.port(port)
 
@@ -96,12 +94,12 @@ def _standard_input(request: Execute) -> bytes | None:
         raise VmInvalidError(
             f"cannot pass standard input to {request.vm}",
             why=f"invalid {request.encoding}",
-            remedy="give text with the encoding text, and other data in base64",
+            remedy="use the encoding text for text, and base64 for binary data",
         ) from exc
     if len(data) > MAX_INPUT_BYTES:
         raise VmInvalidError(
             "standard input is too large",
-            why=f"the guest agent takes at most {MAX_INPUT_BYTES // MIB} MiB",
+            why=f"the guest agent accepts at most {MAX_INPUT_BYTES // MIB} MiB",
             remedy="use `novacron vm ssh`",
         )
     return data

@@ -1,8 +1,8 @@
-"""Shuts the guests down before their host powers off.
+"""Shuts down the guests before the host powers off.
 
-This runs after the node has stopped, so it works the same when the node has crashed or hung, and nothing
-restarts a guest or migrates one here meanwhile. The records keep saying which VMs should run, which is
-what brings them back at boot.
+This runs after the node has stopped, so it also works after a crash or hang, and nothing can
+restart a guest or migrate one here meanwhile. The records still say which VMs should run, so they
+start again at boot.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ from novacron.vm.storage.pools import Pools
 log = logging.getLogger("novacron.vm")
 
 TOTAL_SECONDS: Final = 420.0
-"""For all guests together: within TimeoutStopSec= of novacron-guests.service, and within the ten minutes
-for which a stopped node keeps its fail-over VMs."""
+"""The limit for all guests together: below TimeoutStopSec= of novacron-guests.service, and below
+the ten minutes for which a stopped node retains its fail-over VMs."""
 EXIT_SECONDS: Final = 10.0
-"""For QEMU to flush its disks and exit, and again for a killed one to be gone."""
+"""Time for QEMU to flush its disks and exit, and again for a killed QEMU to disappear."""
 
 
 class Outcome(Record):
-    """How one VM ended."""
+    """The result of shutting down one VM."""
 
     name: str
     result: Literal["shut_down", "powered_off", "still_running"]
     why: str = ""
-    """Why it did not shut down cleanly."""
+    """Why the VM did not shut down cleanly."""
 
 
 async def shut_down_guests(
@@ -53,7 +53,7 @@ async def shut_down_guests(
     data: DataDirectory,
     report: Callable[[Outcome], None],
 ) -> None:
-    """End every QEMU of the node in *data*, which must not be running. *report* is called as each ends."""
+    """Shut down every VM of the stopped node in *data*, calling *report* as each one exits."""
     hypervisor = Hypervisor(vm_settings, data, Pools(vm_settings, data), lambda guest: None)
     machines = await _read_records(data)
     guests = {
@@ -66,19 +66,19 @@ async def shut_down_guests(
     timeout_seconds = settings.shutdown_timeout
 
     async def shut_down(guest: Guest) -> None:
-        # However long the chain before it, each guest gets its full time.
+        # However long the dependency chain, each guest gets its full timeout.
         with trio.move_on_after(max(0.0, TOTAL_SECONDS - timeout_seconds)):
             for id in first.get(guest.id, set()) & done.keys():
                 await done[id].wait()
         why = "the guest could not be asked to shut down"
-        with contained("shut a guest down", guest.name):
+        with contained("shut down a guest", guest.name):
             why = await _ask(guest, machines.get(guest.id), timeout_seconds)
         if why:
             await _power_off(guest)
         elif not await _ended_cleanly(guest, hypervisor):
-            why = "QEMU ended before the guest had shut down"
+            why = "QEMU exited before the guest shut down"
         if not guest.ended.is_set():
-            why = f"{why}, and QEMU, process {guest.process.pid}, cannot be killed"
+            why = f"{why}, and QEMU (pid {guest.process.pid}) cannot be killed"
             report(Outcome(guest.name, "still_running", why))
         else:
             report(Outcome(guest.name, "powered_off" if why else "shut_down", why))
@@ -94,8 +94,10 @@ async def shut_down_guests(
 
 
 def dependents(machines: Collection[Vm]) -> dict[str, set[str]]:
-    """For each VM's id, the ids of those that shut down before it: the VMs that start after it, directly or
-    through others. VMs whose ``after`` forms a cycle do not wait for each other."""
+    """Map each VM id to the ids of the VMs that depend on it and so must shut down first.
+
+    Dependencies come from ``after`` and are transitive. VMs in a cycle do not wait for each other.
+    """
     by_name = {machine.name: machine for machine in machines}
     needs: dict[str, set[str]] = {}
     for machine in machines:
@@ -110,7 +112,7 @@ def dependents(machines: Collection[Vm]) -> dict[str, set[str]]:
 
 
 async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
-    """The VMs by id. A full or failing disk costs the order, not the clean shutdown."""
+    """Load the VM records by id. A database error loses only the shutdown order."""
     records = HostRecords(data.root / "vm" / "state.db", data)
     machines: list[Vm] = []
     try:
@@ -119,10 +121,10 @@ async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
         machines, unreadable = await load_records(records, "machine", Vm, "VM")
         for record in unreadable:
             log.warning(record.notice)
-        # The next start of the node counts as a boot even if the kernel stays, as in a soft reboot.
+        # The node's next start counts as a boot even with the same kernel, as in a soft reboot.
         await records.apply(Remove("host_boot", "host"))
     except DatabaseError as exc:
-        log.warning("guests may shut down in any order: %s", exc)
+        log.warning("cannot access the VM records; guests may shut down in any order: %s", exc)
     finally:
         await records.close()
     return {machine.id: machine for machine in machines}
@@ -133,13 +135,13 @@ def _unrecorded(id: str) -> Vm:
 
 
 async def _ask(guest: Guest, machine: Vm | None, timeout_seconds: float) -> str:
-    """Press the power button until QEMU ends; returns why it did not, or nothing."""
+    """Press the power button until QEMU exits; return why it did not, or an empty string."""
     if machine is not None and machine.move is not None and machine.move.state != "arrived":
         return f"the VM is being migrated and may be running on {machine.move.node_name}"
     with trio.move_on_after(timeout_seconds):
         while not guest.ended.is_set():
             if processes.is_frozen(guest.process.pid):
-                return "QEMU is frozen, as a fail-over VM is once another node may have taken over"
+                return "QEMU is frozen by fencing, because another node may have taken over the VM"
             with contextlib.suppress(VmError):
                 await guest.reached(PRESS_INTERVAL_SECONDS)
                 if why := await _press_power_button(guest, may_resume=machine is not None):
@@ -154,21 +156,21 @@ async def _ask(guest: Guest, machine: Vm | None, timeout_seconds: float) -> str:
 async def _ended_cleanly(guest: Guest, hypervisor: Hypervisor) -> bool:
     if guest.shut_down or guest.panicked:
         return not guest.panicked
-    # QEMU's exit can overtake its last event.
+    # QEMU may exit before its last event is read.
     with trio.move_on_after(EXIT_SECONDS), contextlib.suppress(VmError):
         return await hypervisor.how_it_ended(guest.id) == "exit 0"
     return False
 
 
 async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
-    """Returns why the guest cannot react to it, or nothing. Raises VmError."""
+    """Send an ACPI shutdown request; return why the guest cannot react, or an empty string."""
     status = (await guest.execute("query-status"))["status"]
     if status in ("prelaunch", "inmigrate"):
         return "the guest had not started"
     if status != "running":
         if not may_resume:
-            return "the VM is paused and not on record, so it may be running on another node"
-        # A migration or snapshot that the node's stop interrupted keeps the guest from resuming.
+            return "the VM is paused and has no record, so it may be running on another node"
+        # A migration or snapshot interrupted by the node's stop blocks the guest from resuming.
         await guest.execute("migrate_cancel")
         await guest.resume()
     await guest.ask_to_shut_down()
@@ -176,7 +178,7 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
 
 
 async def _power_off(guest: Guest) -> None:
-    """Unlike :meth:`Guest.end` this never thaws QEMU: a fenced VM must not write again."""
+    """Force QEMU to exit without ever thawing it: a fenced VM must not write again."""
     if not processes.is_frozen(guest.process.pid):
         with trio.move_on_after(EXIT_SECONDS):
             with contextlib.suppress(VmError):

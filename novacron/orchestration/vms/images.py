@@ -1,4 +1,4 @@
-"""Operations on images: bring them here, look at them, delete them."""
+"""Operations on images: import, list and delete."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ from novacron.vm.storage.incoming import Received, receive
 from novacron.vm.storage.pools import Pools
 
 ATTEMPTS = 3
-"""Attempts at a download: a web server that hangs up is asked again."""
 
 
 class _NewImage(TaskArguments):
@@ -39,7 +38,7 @@ class _NewImage(TaskArguments):
 
 
 class _Upload(Stored):
-    """A :class:`Received` as it is stored."""
+    """The stored form of a :class:`Received` upload."""
 
     pool: str
     path: Path
@@ -61,7 +60,7 @@ class FetchTask(_NewImage):
     url: str
     pool: str
     needs_credentials: bool = False
-    """Whether the URL had a login or a query, which are held in memory only."""
+    """Whether the URL had a login or a query, which are held only in memory."""
 
 
 class RemoveImage(UndoStep):
@@ -72,7 +71,7 @@ class RemoveImage(UndoStep):
 
 
 class ImageInUseError(VmConflictError):
-    """An image cannot be deleted."""
+    """An image cannot be deleted because it is in use."""
 
     users: Sequence[str] = ()
 
@@ -81,28 +80,30 @@ class ImageInUseError(VmConflictError):
         more = f" and {len(users) - 5} more" if len(users) > 5 else ""
         error = cls(
             f"image {name} is in use by {', '.join(users[:5])}{more}",
-            remedy="delete these first, or wait until they no longer need it",
+            remedy="delete those first, or wait until they no longer need the image",
         )
         error.users = users
         return error
 
 
 class ImageNames(Protocol):
-    """Keeps a name to one content in the cluster."""
+    """Ensures that an image name refers to the same content throughout the cluster."""
 
     def check(self, name: str, pool: str) -> None:
-        """Raises VmConflictError: no import into *pool* can have this name, whatever its content."""
+        """Raise VmConflictError if no image imported into *pool* may have this name."""
 
     async def imported_already(self, image: Image) -> Image | None:
-        """The same image, if another node has imported it into the same shared pool."""
+        """Return the identical image that another node imported into the same shared pool."""
 
     def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
-        """*image* with a name that is reserved during the block, which stores it. Unless the name must be
-        *exact*, a number is appended to one that is taken. Raises VmConflictError."""
+        """Reserve the image's name while the block stores the image.
+
+        Unless *exact*, a taken name gets a numeric suffix. Raises VmConflictError.
+        """
 
 
 class Images:
-    """The images of this node. *other_users* names the replicas and trash entries that need an image."""
+    """The images of this node. *other_users* lists the replicas and trash entries using one."""
 
     def __init__(
         self,
@@ -122,13 +123,13 @@ class Images:
         self._power = power
         self._names = names
         self._secret_urls: dict[str, str] = {}
-        """By the id of their task."""
+        """By task id."""
         tasks.register(ImportTask, self._import)
         tasks.register(FetchTask, self._fetch)
         tasks.register_undo(RemoveImage, self._remove, safe_later=True)
 
     def list(self, wanted: ListImages) -> Sequence[JsonObject]:
-        """By name."""
+        """List the matching images, sorted by name."""
         return [
             self._view(image)
             for image in sorted(self._inventory.images.values(), key=lambda one: one.name.lower())
@@ -142,30 +143,30 @@ class Images:
         return image.model_dump(exclude={"file"}) | {"used_by": self._inventory.users(image.id)}
 
     async def delete(self, reference: str) -> JsonObject:
-        """Raises VmConflictError: it is in use. PoolUnavailableError: its pool is absent."""
+        """Delete an image. Raises VmConflictError if it is in use, or PoolUnavailableError."""
         image = self._inventory.image(reference)
         pool = self._pools.get(image.pool)
         async with self._pools.changing(pool):
             _refuse_deletion(image, await self.users(image) or await self.backing_users(image))
-            # The record first: a file that stays takes space, a record without a file fails VMs.
+            # Record first: a leftover file only wastes space; a record without a file breaks VMs.
             await self.release(image)
             await images.remove(pool, image.id)
         return {"deleted": image.id}
 
     async def release(self, image: Image) -> None:
-        """Drop the record of *image*, if there is one, and leave its file. Raises ImageInUseError."""
+        """Delete the record of *image*, if any, but not its file. Raises ImageInUseError."""
         _refuse_deletion(image, await self.users(image))
         if image.id not in self._inventory.images:
             return
         with trio.CancelScope(shield=True):
             await self._inventory.drop_image(image.id)
-            if users := self._recorded_users(image):  # One came while the record was removed.
+            if users := self._recorded_users(image):  # A user appeared meanwhile.
                 await self._inventory.save_image(image)
                 _refuse_deletion(image, users)
 
     async def users(self, image: Image) -> Sequence[str]:
-        """What needs *image* on this node."""
-        # The records again last: nothing can be added to them between that and the caller's next step.
+        """Return the VMs, tasks, replicas and trash entries on this node that use *image*."""
+        # Check the records again last, so that no user can appear before the caller's next step.
         return (
             self._recorded_users(image)
             or await self._running_users(image)
@@ -173,27 +174,27 @@ class Images:
         )
 
     async def backing_users(self, image: Image) -> Sequence[str]:
-        """The VMs of any node that have *image* as a backing file in a shared pool."""
+        """Return the VMs on any node that use *image* as a backing file in a shared pool."""
         if not self._pools.get(image.pool).shared:
             return []
         ids = await driver_for(self._pools, image.pool).image_users(images.image_file(image))
-        return [f"the VM {id} of another node" for id in ids]
+        return [f"VM {id} on another node" for id in ids]
 
     def _recorded_users(self, image: Image) -> Sequence[str]:
-        # A VM that is still being placed names its images as the operator did.
+        # A VM that is still being placed refers to its images by name or checksum.
         named = re.compile(
             rf'{image.id}|"(image|iso|kernel|initrd)": "({re.escape(image.name)}|{image.sha256})"',
             re.IGNORECASE,
         )
         tasks = [
-            f"the task {task.kind} of {task.subject}"
+            f"task {task.kind} for {task.subject}"
             for task in self._tasks.unfinished()
             if named.search(json.dumps([task.holds, task.arguments]))
         ]
         return self._inventory.users(image.id) + self._other_users(image) + tasks
 
     async def _running_users(self, image: Image) -> Sequence[str]:
-        """A QEMU keeps the images that it started with, whatever its VM's record says by now."""
+        """Return the running VMs whose QEMU was started with *image*, whatever their records say."""
         users = []
         for id in tuple(self._power.guests):
             if vm := self._inventory.machines.get(id):
@@ -213,10 +214,7 @@ class Images:
         chunks: AsyncIterable[bytes],
         file_name: str = "",
     ) -> Task:
-        """Take an image that its sender streams; what is left to do then is a task.
-
-        Raises VmError: it cannot be taken.
-        """
+        """Receive an uploaded image and queue the task that imports it. Raises VmError."""
         if sha256:
             sha256 = images.read_sha256(sha256)
         if name:
@@ -236,7 +234,7 @@ class Images:
         return await self._tasks.enqueue(arguments, subject, caller=caller)
 
     async def fetch(self, request: ImportImage, caller: str) -> Task:
-        """Download an image from a web server."""
+        """Queue a task that downloads an image from a web server."""
         address = parse(request.url)
         await self._pools.require_present([self._pools.get(request.pool).name])
         name = request.name or images.name_of(request.url)
@@ -260,7 +258,7 @@ class Images:
         return task
 
     def without_credentials(self, task: Task) -> Task:
-        """A stored download without the login and query of its URL, which earlier releases stored too."""
+        """Return a download task without the URL's login and query, which earlier releases stored."""
         url = str(task.arguments.get("url", ""))
         try:
             address = parse(url)
@@ -281,7 +279,7 @@ class Images:
         if task.needs_credentials and context.task.id not in self._secret_urls:
             raise VmConflictError(
                 f"cannot resume the download of {task.url}",
-                why="the node restarted, and it never stores the login or query of a URL",
+                why="the node restarted, and the login and query of a URL are never stored",
                 remedy="import the image again",
             )
         received = await download(
@@ -295,7 +293,7 @@ class Images:
         await self._accept(context, task, received)
 
     async def _accept(self, context: TaskContext, task: _NewImage, received: Received) -> None:
-        context.progress("checking it")
+        context.progress("verifying the image")
         async with self._pools.changing(self._pools.get(received.pool)):
             await context.record_undo(RemoveImage(id=task.id, pool=received.pool))
             image = await images.accept(
@@ -315,7 +313,7 @@ class Images:
             self._inventory.image_kept(image)
 
     async def _remove(self, step: RemoveImage) -> None:
-        """The record is only ever stored together with the task's success, which drops this step."""
+        """Delete the file of a failed import. Only a successful task stores an image record."""
         pool = self._pools.get(step.pool)
         async with self._pools.changing(pool):
             await images.remove(pool, step.id)

@@ -1,4 +1,4 @@
-"""Imports: a VM created from an archive. The pool needs twice the archive's size while it is unpacked."""
+"""Importing a VM from an archive. Unpacking needs twice the archive's size in the pool."""
 
 from __future__ import annotations
 
@@ -60,10 +60,12 @@ class Imports:
     async def receive(
         self, name: str, size: int, caller: str, chunks: AsyncIterable[bytes], pool: str = LOCAL
     ) -> Task:
-        """Receive an archive into *pool*, where its task creates a stopped VM with a new id. An empty *name*
-        keeps the one in the archive.
+        """Receive an archive into *pool* and queue a task that creates a stopped VM from it.
 
-        Raises VmError: the name is taken, the node is cordoned, or the pool is unknown, absent or full.
+        The VM gets a new id. An empty *name* uses the name in the archive.
+
+        Raises VmError: the name is taken, the node is cordoned, or the pool is unknown, absent or
+        full.
         """
         subject = name or "a VM"
         self._admission.check_new(subject)
@@ -86,7 +88,7 @@ class Imports:
             partial(self._adapt, arguments.name),
             lambda done, total: task.progress("unpacking", done, total, "bytes"),
         )
-        # Unpacking takes long: the name may have been taken meanwhile.
+        # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit(vm, Purpose.IMPORT)
         new_images = []
         duplicates = {}
@@ -103,13 +105,13 @@ class Imports:
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
                 for image in new_images
             ]
-            # Nothing has kept them while the names were reserved.
+            # Nothing protected the reused images while the names were being reserved.
             for reused in duplicates.values():
                 if reused.id not in self._inventory.images:
                     raise VmConflictError(
                         f"cannot import {vm.name}",
-                        why=f"the image {reused.name}, which it was to use, was deleted meanwhile",
-                        remedy="import it again",
+                        why=f"image {reused.name}, which the VM needs, was deleted during the import",
+                        remedy="run the import again",
                     )
             await task.commit(
                 *map(self._inventory.image_changes, named),
@@ -121,7 +123,10 @@ class Imports:
             self._inventory.cache(vm)
 
     async def _adapt(self, name: str, vm: Vm) -> Vm:
-        """*vm* with its name here, and with the identity of its original only if it takes its place."""
+        """Give an imported VM its name and unique MACs, and check that it can be admitted.
+
+        The VM retains its cloud-init instance id only if it replaces the original.
+        """
         others = self._inventory.machines.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
@@ -138,7 +143,7 @@ class Imports:
         return vm
 
     def _same_content(self, image: Image, pool: Pool) -> Image | None:
-        """An image here that can stand in. Other nodes reach a VM in a shared pool, but not a local image."""
+        """Return an existing image with the same content. A VM in a shared pool needs it there."""
         for known in self._inventory.images.values():
             reachable = known.pool == pool.name or not pool.shared
             if reachable and (known.kind, known.sha256) == (image.kind, image.sha256):
@@ -146,6 +151,6 @@ class Imports:
         return None
 
     async def _remove(self, step: RemoveImport) -> None:
-        # The id is the task's own, and on record only if the task has succeeded.
+        # The id is unique to the task, and has a record only if the task succeeded.
         if step.id not in self._inventory.machines:
             await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)

@@ -1,4 +1,4 @@
-"""The machines and images of this node: in memory to be asked, in the host's records to be kept."""
+"""The inventory of this node's VMs and images: cached in memory, persisted in host records."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ _STATUS_OF_ANY_VERSION = {"wanted", "restart_needed"}
 """The fields that may change in a record of a later release, so that its VM can be stopped."""
 _KINDS = {
     "disk": ("a disk image", "--image"),
-    "iso": ("an installation medium", "--iso"),
+    "iso": ("an ISO", "--iso"),
     "boot": ("a kernel or an initrd", "--kernel or --initrd"),
 }
 
 Store = Callable[..., Awaitable[None]]
-"""Takes changes to the host's records, and makes all or none."""
+"""Applies changes to the host records atomically."""
 
 
 class Inventory:
-    """Every description there is. What changes one goes through here.
+    """The records of all VMs and images on this node. Every change goes through this class.
 
     Args:
-      on_change: called with the kind (vm, image) and the id of what was changed or removed.
+      on_change: Called with the kind (vm, image), id and name of a changed or removed record.
     """
 
     def __init__(self, records: HostRecords, on_change: Callable[[str, str, str], None]) -> None:
@@ -44,18 +44,18 @@ class Inventory:
         self._on_change = on_change
         self._machines: dict[str, Vm] = {}
         self._by_name: dict[str, list[Vm]] = {}
-        """By the name in lower case. A migration or a fail-over may bring a duplicate."""
+        """By lower-case name. A migration or a fail-over may introduce a duplicate."""
         self.related: dict[str, Vm] = {}
         """The VMs that refer to others, by id."""
         self.observers: list[Callable[[Vm | None, Vm | None], None]] = []
-        """Called with a VM before and after each change; None: it is not here."""
+        """Called with a VM before and after each change; None means not on this node."""
         self._images: dict[str, Image] = {}
         self.unreadable: list[UnreadableRecord] = []
-        """Stored VMs and images that cannot be read. Their files and names are not free."""
+        """Stored VMs and images that cannot be read. Their files and names stay reserved."""
         self._writing = trio.Lock()
         self._volume_subscribers: list[Callable[[str], Awaitable[None]]] = []
         self._newer: dict[str, dict[str, Any]] = {}
-        """The records of a later release as it stored them, by id."""
+        """Raw records written by a later release, by id."""
         self._remote_names: Mapping[str, str] = {}
 
     async def open(self) -> None:
@@ -72,6 +72,7 @@ class Inventory:
             self._replace(vm.id, vm)
 
     async def _load_newer(self) -> None:
+        """Retain the raw records of VMs that a later release wrote."""
         unreadable = {record.body for record in self.unreadable}
         for body in set(await self._records.load("machine")) - unreadable:
             stored = json.loads(body)
@@ -79,18 +80,18 @@ class Inventory:
             if vm.spec_version > SPEC_VERSION:
                 self._newer[vm.id] = stored
                 log.error(
-                    "a later release stored this VM: upgrade the node to start or change it",
+                    "VM record was written by a later release: upgrade the node to start or change the VM",
                     extra={"vm": vm.name},
                 )
 
-    # --- Machines --------------------------------------------------------------------------------
+    # --- VMs -------------------------------------------------------------------------------------
 
     @property
     def machines(self) -> Mapping[str, Vm]:
         return self._machines
 
     def machine(self, reference: str) -> Vm:
-        """Raises VmNotFoundError, VmInvalidError."""
+        """Look up a VM by name, id or id prefix. Raises VmNotFoundError, VmInvalidError."""
         if len(found := self.matching(reference)) == 1:
             return found[0]
         return find(
@@ -101,30 +102,30 @@ class Inventory:
         return self._by_name.get(name.lower(), [])
 
     def matching(self, reference: str) -> list[Vm]:
-        """The VMs with this id, else with this name, else whose ids begin so."""
+        """Return the VMs that match *reference* by id, else by name, else by id prefix."""
         if reference not in self._machines and (named := self.named(reference)):
             return named
         return [self._machines[id] for id in matching_ids(reference, self._machines)]
 
     def check_name(self, name: str, but: str = "") -> None:
-        """Raises VmConflictError: another machine than *but* has it."""
+        """Raise VmConflictError if a VM other than *except_id* has this name."""
         for record in self.unreadable:
             if record.subject == "VM" and record.name.lower() == name.lower():
                 raise VmConflictError(f"the name {name} is taken", why=record.notice)
         for machine in self.named(name):
             if machine.id != but:
                 raise VmConflictError(
-                    f"there is a virtual machine {machine.name} already",
-                    remedy=f"choose another name; `novacron vm show {machine.name}` shows that one",
+                    f"VM {machine.name} already exists",
+                    remedy=f"choose another name; `novacron vm show {machine.name}` shows the existing VM",
                 )
 
     def to_record(self, vm: Vm) -> Put:
-        """The change that saves *vm*, for :meth:`cache` to follow once it is made.
+        """Return the database change that saves *vm*; call :meth:`cache` after applying it.
 
-        Raises VmUnavailableError: it would drop what a later release has stored.
+        Raises VmUnavailableError: saving would drop fields that a later release stored.
         """
         stored, known = self._newer.get(vm.id), self._machines.get(vm.id)
-        # The file's names are unique, so a duplicate is stored without one.
+        # Names are unique in the database, so a duplicate is stored without a name.
         name = None if any(other.id != vm.id for other in self.named(vm.name)) else vm.name
         status = vm.model_dump(include=_STATUS_OF_ANY_VERSION)
         if stored is not None and known is not None and known.model_copy(update=status) == vm:
@@ -134,6 +135,7 @@ class Inventory:
         return Put("machine", vm.id, name, vm.model_dump_json())
 
     def cache(self, machine: Vm) -> None:
+        """Put a saved VM into the in-memory cache and notify observers."""
         self._replace(machine.id, machine)
         self._on_change("vm", machine.id, machine.name)
 
@@ -155,25 +157,26 @@ class Inventory:
             observer(before, vm)
 
     async def save(self, vm: Vm) -> Vm:
-        """Replace the whole record. For a VM that exists, :meth:`update` loses no concurrent change.
+        """Save the VM's whole record. For an existing VM, :meth:`update` is safe against races.
 
-        Raises VmConflictError: its name was taken meanwhile.
+        Raises VmConflictError: the name was taken meanwhile.
         """
         async with self._writing:
             return await self._write(vm, self._records.apply)
 
     async def update(self, id: str, /, **changes: Any) -> Vm:
-        """Set some fields of the VM as it is now. Raises as :meth:`modify`."""
+        """Set some fields of the VM's current record. Raises as :meth:`modify`."""
         if unknown := changes.keys() - Vm.model_fields.keys():
             raise TypeError(f"a VM has no field {', '.join(sorted(unknown))}")
         return await self.modify(id, lambda vm: vm.model_copy(update=changes))
 
     async def modify(self, id: str, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
-        """Save what *change* makes of the VM as it is now. No other write comes in between.
+        """Atomically apply *change* to the VM's current record and save the result.
 
         Args:
           change: May raise; nothing is saved then.
-          store: Writes the record in one transaction with something else, as ``task.commit`` does. It must
+          store: Writes the record in one transaction with something else, as ``task.commit`` does.
+            It must
             not write through the inventory.
 
         Raises:
@@ -189,7 +192,7 @@ class Inventory:
         return vm
 
     def subscribe_volumes(self, changed: Callable[[str], Awaitable[None]]) -> None:
-        """:meth:`modify` awaits *changed* with the id of a VM whose disks or snapshots it has changed."""
+        """Register a callback that :meth:`modify` awaits when a VM's disks or snapshots change."""
         self._volume_subscribers.append(changed)
 
     async def _write(self, vm: Vm, store: Store) -> Vm:
@@ -211,19 +214,20 @@ class Inventory:
     async def _write_all(self, vms: Collection[Vm], store: Store) -> None:
         if not vms:
             return
-        # Cancelled between the two, the file and the cache would differ.
+        # Shielded, so that the database and the cache cannot diverge.
         with trio.CancelScope(shield=True):
             await store(*map(self.to_record, vms))
             for vm in vms:
                 self.cache(vm)
 
     async def drop(self, id: str) -> None:
-        """Harmless when there is none."""
+        """Delete a VM's record, if it exists."""
         async with self._writing:
             await self._records.apply(Remove("machine", id))
             self.dropped(id)
 
     def dropped(self, id: str) -> None:
+        """Remove a deleted VM from the in-memory cache and notify observers."""
         machine = self._machines.get(id)
         if machine is not None:
             self._replace(id, None)
@@ -232,11 +236,11 @@ class Inventory:
     # --- References between VMs ------------------------------------------------------------------
 
     def with_current_names(self, vm: Vm) -> Vm:
-        """*vm* with its references bound to the VMs that are known now."""
+        """Return *vm* with its references to other VMs resolved to their current names."""
         return with_current_names(vm, self._names() if _has_references(vm) else {})
 
     async def follow_names(self, remote_names: Mapping[str, str]) -> None:
-        """Bring all references up to date. *remote_names*: of the other nodes' VMs, by id."""
+        """Update references to renamed VMs. *remote_names*: other nodes' VM names, by id."""
         self._remote_names = remote_names
         if not self.related:
             return
@@ -244,13 +248,13 @@ class Inventory:
             await self._write_all(self._outdated(self._names()), self._records.apply)
 
     async def forget_dependency(self, deleted_id: str) -> None:
-        """No VM starts after this one any more, nor after a new one of its name."""
+        """Remove a deleted VM from the start dependencies (``after``) of all other VMs."""
         async with self._writing:
             changed = self._changed_by(lambda vm: without_dependency(vm, deleted_id))
             await self._write_all(changed, self._records.apply)
 
     def _names(self) -> dict[str, str]:
-        """By id. Local VMs come first, and their own names count."""
+        """Return the names of all known VMs by id; local VMs come first and take precedence."""
         local = {id: vm.name for id, vm in self._machines.items()}
         return local | {id: name for id, name in self._remote_names.items() if id not in local}
 
@@ -268,7 +272,7 @@ class Inventory:
         return self._images
 
     def image(self, reference: str, kinds: Collection[str] = ()) -> Image:
-        """By name, id or hash, which is the same on all nodes. Raises VmNotFoundError, VmInvalidError."""
+        """Look up an image by name, id or SHA-256. Raises VmNotFoundError, VmInvalidError."""
         known = {id: one for id, one in self._images.items() if not kinds or one.kind in kinds}
         for one in known.values():
             if one.sha256 == reference.lower():
@@ -276,12 +280,11 @@ class Inventory:
         for one in self._images.values():
             if one.id not in known and reference.lower() in (one.id, one.name.lower()):
                 what, option = _KINDS[one.kind]
-                raise VmInvalidError(f"{one.name} is {what}", remedy=f"name it with {option}")
+                raise VmInvalidError(f"{one.name} is {what}", remedy=f"specify it with {option}")
         return find(reference, known, lambda one: one.name, "image", "novacron image list")
 
     def users(self, image: str) -> list[str]:
-        """Names of the machines that need the image with this id: as what a disk is a clone of, as a
-        medium, as a kernel."""
+        """Return the names of the VMs that use an image as a backing file, ISO, kernel or initrd."""
         names = [vm.name for vm in self._machines.values() if image in images_of(vm)]
         return sorted(names + [record.name for record in self.unreadable if image in record.body])
 
@@ -297,7 +300,7 @@ class Inventory:
         self.image_kept(image)
 
     async def drop_image(self, id: str) -> None:
-        """Harmless when there is none."""
+        """Delete an image's record, if it exists."""
         await self._records.apply(Remove("image", id))
         image = self._images.pop(id, None)
         if image is not None:
@@ -309,7 +312,7 @@ def _has_references(vm: Vm) -> bool:
 
 
 def images_of(machine: Vm) -> set[str | None]:
-    """Ids of those that it needs, also for its snapshots, which may know other disks."""
+    """Return the ids of the images that *vm* or any of its snapshots uses."""
     found: set[str | None] = set()
     for one in (machine, *(snapshot.hardware for snapshot in machine.snapshots)):
         if one is not None:

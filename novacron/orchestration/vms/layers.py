@@ -30,7 +30,7 @@ log = logging.getLogger("novacron.vms")
 HardwareOrVm = TypeVar("HardwareOrVm", bound=Hardware)
 
 MAX_SNAPSHOTS: Final = 250
-"""Of one VM. The drivers allow longer chains, which leaves room for the trash, exports and clones."""
+"""Per VM. The drivers allow longer chains, leaving room for the trash, exports and clones."""
 EXIT_SECONDS: Final = 5.0
 """How long a QEMU that has closed its monitor may take to exit."""
 FIRST_RETRY_SECONDS: Final = 5.0
@@ -57,7 +57,7 @@ class _Retry(Record):
 
 
 class Layers:
-    """The overlays of this node's VMs. Callers hold the VM by a task."""
+    """Creates and merges the disk overlays of this node's VMs. Callers hold the VM in a task."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Layers:
         tasks.register_undo(DiscardOverlays, self._discard)
 
     async def guest(self, id: str) -> Guest | None:
-        """The VM's QEMU, once it answers, with whatever an interrupted task left under way ended."""
+        """Return the VM's guest after cleaning up any interrupted task, or None if not running."""
         guest = self._power.guests.get(id)
         if guest is None:
             return None
@@ -99,16 +99,16 @@ class Layers:
     # --- Creating --------------------------------------------------------------------------------
 
     def check_snapshot_limit(self, vm: Vm) -> None:
-        """Raises VmConflictError: an operator cannot create another snapshot of *vm*."""
+        """Raise VmConflictError if *vm* has reached the snapshot limit."""
         if (count := len(vm.visible_snapshots())) >= MAX_SNAPSHOTS:
             raise VmConflictError(
                 f"cannot create another snapshot of {vm.name}",
-                why=f"it has {count} snapshots, and the limit is {MAX_SNAPSHOTS}",
+                why=f"the VM has {count} snapshots, and the limit is {MAX_SNAPSHOTS}",
                 remedy=f"delete one: novacron vm snapshots {vm.name} --delete NAME",
             )
 
     async def above(self, vm: Vm, disks: Iterable[Disk]) -> list[Disk]:
-        """*disks* with the names of new overlays."""
+        """Return *disks* with a new overlay file name for each writable disk."""
         return [
             disk.model_copy(update={"file": new_name(vm.id, disk.name)})
             if drive_of(disk).writable
@@ -117,17 +117,17 @@ class Layers:
         ]
 
     async def make(self, disks: Iterable[Disk], overlays: Iterable[Disk]) -> None:
-        """Create the volumes of *overlays*, each backed by that of its disk."""
+        """Create the volumes of *overlays*, each backed by the volume of its disk."""
         for disk, overlay in zip(disks, overlays, strict=True):
             if drive_of(disk).writable:
                 await driver_for(self._pools, disk.pool).create_overlay(overlay.file, disk.file)
 
     async def prepare(self, task: TaskContext, vm: Vm) -> list[OverlaySwitch]:
-        """Create an empty overlay of each disk and record it. A running guest is switched to them by passing the
-        result to :func:`live_layers.put_on`.
+        """Create an empty overlay for each disk and save it in the VM's record.
 
-        The record comes first: an empty overlay has the content of its backing volume, so the VM starts with all
-        its writes whether or not QEMU was switched.
+        Pass the result to :func:`live_layers.put_on` to switch a running guest. The record comes
+        first: an empty overlay reads as its backing volume, so no write is lost whether or not QEMU
+        switched.
         """
         overlays = await self.above(vm, vm.disks)
         pairs = [pair for pair in zip(vm.disks, overlays, strict=True) if pair[0].kind == "disk"]
@@ -147,7 +147,7 @@ class Layers:
         return switches
 
     async def _discard(self, step: DiscardOverlays) -> None:
-        """An overlay that the guest has written to stays on record, and a task of its own merges it."""
+        """Delete a failed task's overlays; those already written to are merged by a new task."""
         await self._free(step.id, {Volume(*one) for one in step.gone}, None, delete_only=True)
         if (vm := self._inventory.machines.get(step.id)) is not None:
             await self.merge_if_needed(vm)
@@ -159,7 +159,7 @@ class Layers:
             await self.merge_later(vm, ())
 
     async def merge_later(self, vm: Vm, discarded: Iterable[tuple[str, str]]) -> None:
-        """:meth:`tidy` as a task of its own, after the one that holds *vm*."""
+        """Queue a task that runs :meth:`consolidate` after the task that holds *vm*."""
         arguments = MergeOverlays(id=vm.id, gone=tuple((pool, name) for pool, name in discarded))
         await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
@@ -170,10 +170,10 @@ class Layers:
     async def tidy(
         self, id: str, discarded: Iterable[Sequence[str]] = (), running: TaskContext | None = None
     ) -> str:
-        """Delete the *discarded* volumes (pool and name) that no record names, and merge all other overlays that
-        nothing needs. Every disk and snapshot keeps its content wherever this is interrupted.
+        """Delete unreferenced *discarded* volumes (pool, name) and merge all unneeded overlays.
 
-        Returns why a merge was postponed, or an empty text. It is retried by itself.
+        Safe to interrupt at any point. Returns why a merge was postponed (it is retried
+        automatically), or an empty string.
         """
         earlier = self._retries.get(id, _Retry(0.0, FIRST_RETRY_SECONDS / 2, frozenset()))
         volumes = earlier.discarded | {Volume(*one) for one in discarded}
@@ -184,10 +184,8 @@ class Layers:
             self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
             if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
                 raise
-            log.warning(
-                "merging overlays is postponed: %s: %s", exc.what, exc.why, extra={"vm": id}
-            )
-            # A guest that was paused for the merge resumes.
+            log.warning("overlay merge postponed: %s: %s", exc.what, exc.why, extra={"vm": id})
+            # Resume a guest that was paused for the merge.
             await self.guest(id)
             return f"{exc.what}: {exc.why}"
         self._retries.pop(id, None)
@@ -206,10 +204,10 @@ class Layers:
                 task.progress("merging overlays", round(part * 100), 100, "")
 
         while (vm := self._inventory.machines.get(id)) is not None:
-            # If another node may run the VM, this record no longer says what is needed.
+            # If another node may be running the VM, this record may be out of date.
             check_here(vm)
             guest = await self.guest(id)
-            # An export reads its snapshot without holding the VM. Deleting that snapshot merges later.
+            # An export reads its snapshot without holding the VM; deleting that snapshot merges.
             delete_only = delete_only or _is_exported(vm)
             refusals: list[VmError] = []
             try:
@@ -235,7 +233,7 @@ class Layers:
             return
 
     async def retry_merges(self) -> None:
-        """Start the merges that were postponed, also by an earlier run of the node. Never returns."""
+        """Retry postponed overlay merges forever, including those of an earlier run of the node."""
         for id in self._inventory.machines:
             self._retries.setdefault(id, _Retry(0.0, FIRST_RETRY_SECONDS, frozenset()))
         while True:
@@ -253,7 +251,7 @@ class Layers:
             return
         if self._pools.absent({one.pool for one in volumes_of(vm)}):
             return
-        # Also for the case that the task is refused before it runs.
+        # In case the task is refused before it runs.
         self._retries[id] = retry._replace(due=trio.current_time() + LONGEST_RETRY_SECONDS)
         try:
             if retry.discarded or await self._has_unmerged(vm):
@@ -261,7 +259,7 @@ class Layers:
             else:
                 self._retries.pop(id, None)
         except (VmError, OSError) as exc:
-            log.warning("cannot look for unmerged overlays: %s", exc, extra={"vm": vm.name})
+            log.warning("cannot check for unmerged overlays: %s", exc, extra={"vm": vm.name})
 
     async def _has_unmerged(self, vm: Vm) -> bool:
         volumes = volumes_of(vm)
@@ -273,7 +271,7 @@ class Layers:
 
 
 class _Owner:
-    """A VM as the driver of one of its pools sees it."""
+    """The interface through which a pool's storage driver accesses a VM."""
 
     def __init__(self, inventory: Inventory, id: str, pool: str, guest: Guest | None) -> None:
         self._inventory = inventory

@@ -1,4 +1,4 @@
-"""Between machines and the ML engine: what it learns of their lives, what it tells placement, training as a task."""
+"""Connects VMs to the ML engine: lifetime records, placement predictions and training tasks."""
 
 from __future__ import annotations
 
@@ -30,14 +30,13 @@ if TYPE_CHECKING:
     from novacron.placement.lifetimes import Curves
 
 KEPT_LIVES: Final = 10_000
-"""How many lifetimes of deleted machines are kept. Each takes the slot that its id falls on, so old
-ones give way by and by."""
+"""Each deleted VM takes the slot that its id hashes to, so old records are gradually replaced."""
 SERIES_SECONDS: Final = 300.0
-"""Machines are a series if their names differ in digits only and they were made within this time."""
+"""VMs form a series if their names differ only in digits and they are created within this time."""
 
 
 class Life(Record):
-    """As much of a machine as says how long it may live."""
+    """The attributes of a VM from which its lifetime is predicted."""
 
     name: str
     cpus: int
@@ -51,14 +50,14 @@ def life_of(machine: Vm) -> Life:
 
 
 def ending(machine: Vm) -> Put:
-    """The change that remembers how long a machine lived that is deleted now."""
+    """Return the database change that records the lifetime of a VM being deleted now."""
     life = life_of(machine)._replace(deleted_at=time.time())
     slot = zlib.crc32(machine.id.encode()) % KEPT_LIVES
     return Put("life", str(slot), None, json.dumps(life._asdict()))
 
 
 def _readable_lives(bodies: Iterable[str]) -> Iterator[Life]:
-    """They are only statistics: a damaged record is left out."""
+    """Parse stored lifetime records, skipping corrupt ones: they are only statistics."""
     for body in bodies:
         with contextlib.suppress(ValueError, TypeError):
             life = Life._read(json.loads(body))
@@ -68,7 +67,7 @@ def _readable_lives(bodies: Iterable[str]) -> Iterator[Life]:
 
 
 def classified(lives: Iterable[Life]) -> dict[Life, tuple[int, float]]:
-    """The kind of each and the seconds it has lived, the oldest first. Imports numpy."""
+    """Return each VM's class and age in seconds, oldest first. Imports numpy."""
     from novacron.placement.lifetimes import kind_of
 
     series: dict[str, deque[float]] = defaultdict(deque)
@@ -92,9 +91,7 @@ class Train(TaskArguments):
 
 
 class Learner:
-    """Args:
-    places: Whether lifetimes count in placement.
-    """
+    """Predicts VM lifetimes for placement and runs model training tasks."""
 
     def __init__(
         self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool, ml: Ml | None
@@ -107,17 +104,17 @@ class Learner:
         tasks.register(Train, self._train, idle=True)
 
     async def engine(self) -> Engine:
-        """Raises ModelUnavailableError."""
+        """Return the ML engine. Raises ModelUnavailableError."""
         if self.ml is None or not self.ml.available:
             raise ModelUnavailableError(
-                "this node has no models",
-                why="its component ml does not serve",
-                remedy="`novacron components` says why",
+                "ML models are unavailable on this node",
+                why="the ml component is not running",
+                remedy="run `novacron components` to see why",
             )
         return await self.ml.engine()
 
     async def lives(self) -> list[tuple[int, float, bool]]:
-        """The lifetimes of this node's machines, present and deleted."""
+        """Return (class, age in seconds, deleted) for this node's current and deleted VMs."""
         ended = await self._records.load("life")
         present = list(map(life_of, self._inventory.machines.values()))
 
@@ -128,7 +125,7 @@ class Learner:
         return await trio.to_thread.run_sync(rows)
 
     def life(self, machine: Vm) -> tuple[int, float]:
-        """``Need.life`` of a machine of this node."""
+        """Return the lifetime class and age in seconds of a local VM, as placement needs them."""
         return classified({life_of(one) for one in (machine, *self._inventory.machines.values())})[
             life_of(machine)
         ]
@@ -136,11 +133,10 @@ class Learner:
     async def foresee(
         self, fleet: Fleet, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life] = ()
     ) -> dict[str, tuple[int, float]]:
-        """Tell *fleet* when its hosts will be empty. Returns ``Need.life`` of those *coming*, by name; nothing
-        where there is no model.
+        """Add to *fleet* a prediction of when each host will be empty.
 
-        Args:
-          listed: The machines of each host, by its id.
+        *listed* has the VMs by host id. Returns the class and age of each of *new_vms* by name;
+        empty if there is no model.
         """
         if not self._places or self.ml is None or not self.ml.available:
             return {}
@@ -150,7 +146,7 @@ class Learner:
         return await trio.to_thread.run_sync(_foresee, fleet, curves, listed, coming)
 
     async def train(self, request: JsonObject, caller: str) -> Task:
-        """One training at a time. Raises ModelError."""
+        """Queue a model training task; they run one at a time. Raises ModelError."""
         arguments = Train.model_validate(request)
         name = (await self.engine()).model(arguments.model).name
         return await self._tasks.enqueue(arguments, name, caller=caller, holds=["ml"])

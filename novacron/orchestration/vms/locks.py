@@ -1,4 +1,4 @@
-"""QEMU's locks on a VM's volumes, which refuse a second writer."""
+"""QEMU's image locks on a VM's volumes, which keep out a second writer."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from novacron.vm.storage.volumes import Volume
 
 
 async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:
-    """A volume of *vm* that a QEMU process on any host has locked. Raises VmError."""
+    """Return a volume of *vm* that a QEMU on any host has locked, if any. Raises VmError."""
     for pool in sorted(owned_pools(vm)):
         driver = driver_for(pools, pool)
         names = [*await driver.list_volumes(vm.id)]
@@ -24,9 +24,9 @@ async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:
 
 
 async def acquire_locks(pools: Pools, vm: Vm, guest: Guest) -> bool:
-    """Have the running *vm*, started without locks, take them. False: another process still holds one.
+    """Acquire the image locks for a running VM that was started without them.
 
-    Raises VmError.
+    Returns False if another process still holds one. Raises VmError.
     """
     nodes = [(disk.pool, drive_of(disk).node_name) for disk in writable_disks(vm)]
     nodes += [(file.pool, file.node) for file in state_files(vm)]

@@ -1,4 +1,4 @@
-"""Reserves the name of a VM from the moment it is checked until the VM is on record with it."""
+"""Reserves a VM name from the moment it is checked until the VM's record is saved."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from novacron.vm.errors import VmConflictError
 
 
 class ClusterNames(Protocol):
-    """The names of the other nodes' VMs. Both checks raise VmConflictError if another VM has the name."""
+    """Cluster-wide VM names. ``check`` and ``reserve`` raise VmConflictError for a taken name."""
 
     async def check(self, name: str, vm_id: str) -> None: ...
 
     async def reserve(self, name: str, vm_id: str) -> None: ...
 
     def reconcile(self, name: str) -> None:
-        """A reservation of this node has ended."""
+        """Update the cluster's claim on *name* after a local reservation has ended."""
 
 
 class Names:
-    """Only giving a name is checked. A VM that has one keeps it wherever it goes, also beside a duplicate."""
+    """Ensures that newly assigned VM names are unique. A VM that moves retains its name anyway."""
 
     def __init__(self, inventory: Inventory) -> None:
         self.cluster: ClusterNames | None = None
@@ -30,11 +30,11 @@ class Names:
         self._reserved: dict[str, str] = {}
 
     def reserved_for(self, name: str) -> str | None:
-        """Id of the VM that is about to get *name* on this node."""
+        """Return the id of the VM for which *name* is reserved on this node, if any."""
         return self._reserved.get(name.lower())
 
     async def check(self, name: str, vm_id: str = "") -> None:
-        """Raises VmConflictError: another VM than *vm_id* has the name, on any node."""
+        """Raise VmConflictError if a VM other than *vm_id* has the name on any node."""
         if self._has(name, vm_id):
             return
         self._check_here(name)
@@ -43,8 +43,10 @@ class Names:
 
     @contextlib.asynccontextmanager
     async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
-        """Keep the name for the VM, which is to be in the inventory with it when the block ends. Otherwise
-        the name is free again. Raises as :meth:`check`."""
+        """Reserve *name* for a VM while the block adds it to the inventory.
+
+        The name is released if the block does not. Raises as :meth:`check`.
+        """
         if self._has(name, vm_id):
             yield
             return
@@ -66,7 +68,7 @@ class Names:
         self._inventory.check_name(name)
         if name.lower() in self._reserved:
             raise VmConflictError(
-                f"there is a virtual machine {name} already",
-                why="it is getting that name right now",
+                f"VM {name} already exists",
+                why="another operation is assigning that name right now",
                 remedy="choose another name",
             )

@@ -1,4 +1,4 @@
-"""Whether the ports that a VM publishes are free on this host."""
+"""Checks that the ports a VM publishes are free on this host."""
 
 from __future__ import annotations
 
@@ -18,12 +18,11 @@ from novacron.vm.spec import Publish, Vm
 async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) -> None:
     """Check that every port *vm* publishes is free on this host.
 
-    Args:
-      before: The same VM as it runs now, with ports that it holds itself.
+    *before* is the same VM as it is running now; its own ports count as free.
 
     Raises:
-      VmInvalidError: the address is none of this host.
-      VmConflictError: a port is taken; says by whom.
+      VmInvalidError: the address does not belong to this host.
+      VmConflictError: a port is in use.
     """
     wanted = vm.published_ports()
     held = before.published_ports() if before else []
@@ -31,14 +30,14 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
         if any(_meet(port, other) for other in wanted[:index]):
             raise VmInvalidError(
                 f"cannot publish {_named(port)} for {vm.name}",
-                why="it is given twice",
-                remedy="give each port of the host to one of the guest",
+                why="the host port is listed twice",
+                remedy="map each host port to only one guest port",
             )
         for other in others:
             if other.id != vm.id and any(_meet(port, theirs) for theirs in other.published_ports()):
                 raise VmConflictError(
                     f"cannot publish {_named(port)} for {vm.name}",
-                    why=f"{other.name} has it",
+                    why=f"the port is in use by {other.name}",
                     remedy=f"choose another port, or stop {other.name}",
                 )
         if not any(_meet(port, one) for one in held):
@@ -46,15 +45,13 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
 
 
 def check_forwarding(vm: Vm, complaint: str) -> None:
-    """Raises VmConflictError: QEMU ended with *complaint* because it may not open a port that this node
-    may: it runs as another user."""
+    """Raise VmConflictError if QEMU failed because its user may not bind a privileged port."""
     low = [port for nic in vm.nics for port in nic.publish if port.host_port < 1024]
     if low and "host forwarding rule" in complaint:
         raise VmConflictError(
             f"cannot publish {_named(low[0])} for {vm.name}",
-            why="ports below 1024 are closed to the user that QEMU runs as",
-            remedy="choose a port from 1024 on, or open them to all users of this host: "
-            f"sysctl net.ipv4.ip_unprivileged_port_start={low[0].host_port}",
+            why="the user that QEMU runs as may not bind ports below 1024",
+            remedy=f"choose a port of 1024 or higher, or allow lower ports for all users of this host: sysctl net.ipv4.ip_unprivileged_port_start={low[0].host_port}",
         )
 
 
@@ -75,7 +72,7 @@ def _try(name: str, port: Publish) -> None:
     kind = socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM
     try:
         with socket.socket(socket.AF_INET, kind) as trial:
-            # As QEMU does: a connection that was closed lately is in nobody's way.
+            # As QEMU does, so that a recently closed connection does not block the port.
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             trial.bind((port.host_address, port.host_port))
     except OSError as exc:
@@ -84,14 +81,14 @@ def _try(name: str, port: Publish) -> None:
             by = ", ".join(f"pid {one.pid} ({one.name})" for one in holders(port.host_port, Host()))
             raise VmConflictError(
                 what,
-                why=f"the port is taken by {by or 'another process'}",
+                why=f"the port is in use by {by or 'another process'}",
                 remedy="choose another port",
             ) from exc
         if exc.errno == errno.EACCES:
             raise VmConflictError(
                 what,
-                why="ports below 1024 are not for this user",
-                remedy="choose a port from 1024 on",
+                why="this user may not bind ports below 1024",
+                remedy="choose a port of 1024 or higher",
             ) from exc
         raise VmInvalidError(
             what,
