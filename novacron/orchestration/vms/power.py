@@ -1,4 +1,4 @@
-"""The running VMs: started, adopted after a restart of the node, stopped, restarted by their policy."""
+"""Running VMs: start, adoption after a node restart, stop, and the restart policy."""
 
 from __future__ import annotations
 
@@ -31,18 +31,17 @@ from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
 log = logging.getLogger("novacron.vm")
 
 LONGEST_DELAY_SECONDS = 300.0
-"""Between two starts of a VM that keeps failing."""
 STEADY_SECONDS = 600.0
-"""Of running, after which earlier failures are forgotten."""
+"""Uptime after which the restart back-off is reset."""
 POLL_INTERVAL_SECONDS = 0.25
 LOCK_INTERVAL_SECONDS = 5.0
-"""Between two attempts to get the image locks that a lost node's QEMU still held at a fail-over."""
+"""Retry interval for image locks that a lost node's QEMU still held at fail-over."""
 PRESS_INTERVAL_SECONDS = 5.0
-"""Between two presses of the power button: a guest that is still booting misses the first."""
+"""The power button is pressed repeatedly: a guest that is still booting misses the first press."""
 
 
 class Power:
-    """Which VMs are running, and why the others are not."""
+    """Starts, stops and supervises the QEMU processes of this node's VMs."""
 
     def __init__(
         self,
@@ -66,48 +65,48 @@ class Power:
         self._nursery: trio.Nursery | None = None
         self.guests: dict[str, Guest] = {}
         self.last_exit: dict[str, str] = {}
-        """Machine id to how it last ended, as a sentence."""
+        """By VM id: a description of the last exit."""
         self.crashed_at: dict[str, float] = {}
-        """Machine id to when it last ended without shutting down, and without being told to."""
+        """By VM id: when the VM last exited unexpectedly without a clean shutdown."""
         self.restarts: dict[str, int] = {}
-        """Machine id to restarts by policy since its operator started it."""
+        """By VM id: the number of automatic restarts since the operator started it."""
         self.waiting: dict[str, str] = {}
-        """VM id to what its automatic start waits for."""
+        """By VM id: what the automatic start is waiting for."""
         self._runs: Counter[str] = Counter()
-        """VM id to the number of its QEMUs so far. Only the end of the latest one leads to a restart."""
+        """By VM id: the number of QEMU launches. Only the latest one's exit causes a restart."""
         self._launching: dict[str, trio.Event] = {}
-        """VMs that are being started and are not yet in :attr:`guests`; set when that is over."""
+        """VMs being started that are not yet in :attr:`guests`; each event is set when done."""
         self._automatic_starts: dict[str, trio.Event] = {}
-        """VMs that the node is starting outside of a task; set when that is over."""
+        """VMs that the node is starting outside of a task; each event is set when done."""
         self._locking: dict[str, trio.Event] = {}
-        """VMs whose QEMU is taking its image locks; set when that is over."""
+        """VMs whose QEMU is acquiring its image locks; each event is set when done."""
         self._only_disks: set[str] = set()
-        """Machines whose QEMU has no guest that runs."""
+        """VMs whose QEMU has only opened the disks and runs no guest."""
         inventory.observers.append(self._forget_departed)
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
-        """A VM that returns brings its own history."""
+        """Drop the exit and restart history of a VM that has left this node."""
         if before is not None and after is None:
             for by_vm in (self.last_exit, self.crashed_at, self.restarts):
                 by_vm.pop(before.id, None)
 
     def running(self) -> list[Vm]:
-        """Those that have memory and ports of this host."""
+        """Return the VMs that use memory and ports on this host."""
         machines = self._inventory.machines
         return [machines[id] for id in self.guests if id in machines and id not in self._only_disks]
 
     def running_guest(self, id: str) -> Guest | None:
-        """None also while a QEMU has only opened the VM's disks."""
+        """Return the VM's guest, or None if it is stopped or QEMU has only opened its disks."""
         return None if id in self._only_disks else self.guests.get(id)
 
     def is_in_use(self, guest: Guest) -> bool:
-        """Whether it runs the VM, as opposed to waiting for it, holding its disks or being left behind."""
+        """Return whether *guest* is the VM's active QEMU, not a migrating, disk-only or stale one."""
         vm = self._inventory.machines.get(guest.id)
         in_transit = vm is not None and vm.move is not None and vm.move.state != "arrived"
         return not in_transit and self.running_guest(guest.id) is guest
 
     def guest_of(self, vm: Vm) -> Guest:
-        """Raises VmConflictError: *vm* is not running."""
+        """Return the running guest of *vm*. Raises VmConflictError if it is not running."""
         guest = self.running_guest(vm.id)
         if guest is None:
             raise VmConflictError(
@@ -118,8 +117,7 @@ class Power:
     # --- Starting --------------------------------------------------------------------------------
 
     async def find(self, nursery: trio.Nursery) -> None:
-        """Take over every machine that runs, whoever started it. From here on *nursery* is where
-        machines are attended."""
+        """Adopt every running VM, whoever started it, and supervise VMs in *nursery* from now on."""
         self._nursery = nursery
         found = await self._hypervisor.find()
         for id, process in found.items():
@@ -129,26 +127,26 @@ class Power:
     async def _adopt(self, id: str, process: Process) -> None:
         machine = self._inventory.machines.get(id)
         ours = await self._hypervisor.is_ours(process)
-        # What moves between two nodes of one host has a QEMU at each: the other's is not to be ended.
+        # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
         moves = machine and machine.move and machine.move.state != "arrived"
         if machine is not None and (ours or (machine.on_node_loss == "wait" and not moves)):
             self._attend(self._hypervisor.adopt(machine, process))
         elif machine is not None:
-            # Another node of this host has taken it.
-            log.warning("another node started this VM", extra={"vm": machine.name})
+            # Another node on this host has taken it over.
+            log.warning("VM was started by another node", extra={"vm": machine.name})
         elif ours:
             log.warning(
-                "a running VM has no record; it is left running",
+                "running VM has no record; leaving it running",
                 extra={"vm": id, "pid": process.pid},
             )
 
     async def start(self, machine: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
-        """Start *machine*; it runs when this returns, unless it waits for its state or is *paused*.
+        """Start *vm* and wait until it runs, unless it awaits *incoming* state or is *paused*.
 
         Raises:
-          VmConflictError: it runs, or a port is taken.
-          VmCapacityError: there is no room.
-          VmUnavailableError: QEMU is missing, or refused it; says why.
+          VmConflictError: the VM is already running, or a port is in use.
+          VmCapacityError: not enough memory or vCPUs.
+          VmUnavailableError: QEMU is missing or failed to start.
         """
         with self._launch(machine), contextlib.ExitStack() as reserved:
             machine = await self._confirmed(machine)
@@ -166,11 +164,11 @@ class Power:
         return guest
 
     async def _confirmed(self, vm: Vm) -> Vm:
-        """*vm* once it is known to be this node's, with its image locks back if a fail-over left them off."""
+        """Confirm that this node owns *vm*, and re-enable image locks that a fail-over disabled."""
         saved = self._inventory.machines.get(vm.id)
         await self._fence.confirm_owner(vm.id, starting=True)
         if saved is not None:
-            # It raises if the VM was given up meanwhile.
+            # Raises if the VM was given up meanwhile.
             current = self._inventory.machine(vm.id)
             vm = current if saved is vm else vm
         if vm.taken is None or vm.taken.locks or await locked_volume(self._pools, vm):
@@ -181,14 +179,16 @@ class Power:
         return updated if is_saved else vm.model_copy(update={"taken": taken})
 
     async def make_bootable(self, machine: Vm) -> Vm:
-        """*machine* with a machine type that this host's QEMU has, which is saved. Only for a guest that
-        is about to boot: saved memory fits no other type."""
+        """Switch *vm* to a machine type that this host's QEMU supports, and save the change.
+
+        Only for a guest that is about to boot: saved memory fits no other type.
+        """
         qemu = (await self._hypervisor.facts()).qemu
         machine_type = bootable_machine_type(qemu, machine.machine_type)
         if machine_type == machine.machine_type:
             return machine
         log.warning(
-            "QEMU %s lacks the machine type %s; the VM has %s from now on",
+            "QEMU %s lacks machine type %s; the VM now uses %s",
             qemu.text,
             machine.machine_type,
             machine_type,
@@ -203,10 +203,10 @@ class Power:
         return machine.model_copy(update=change)
 
     async def open_disks(self, machine: Vm, *, incoming: bool = False) -> Guest:
-        """Start a QEMU for the disks of *machine* alone: its guest does not run, and takes neither memory
-        nor ports. *incoming*: they are to be written from outside.
+        """Start a QEMU that only opens the disks of *vm*, using no guest memory or ports.
 
-        Raises as :meth:`start`, but for what it does not take.
+        With *incoming*, the disks are written from outside. Raises as :meth:`start`, except for
+        capacity and ports.
         """
         with self._launch(machine):
             machine = await self._confirmed(machine)
@@ -247,9 +247,9 @@ class Power:
             why = await trio.to_thread.run_sync(self._hypervisor.failure, machine.id)
             check_forwarding(machine, why)
             raise VmUnavailableError(
-                f"QEMU does not start {machine.name}",
-                why=why or guest.exit_reason or "it ended at once",
-                remedy="look at what it was given with `novacron vm show`",
+                f"QEMU failed to start {machine.name}",
+                why=why or guest.exit_reason or "QEMU exited immediately",
+                remedy="check the VM's configuration with `novacron vm show`",
             )
 
     def _attend(self, guest: Guest) -> None:
@@ -261,13 +261,13 @@ class Power:
             self._nursery.start_soon(self._restore_locks, guest)
 
     async def _restore_locks(self, guest: Guest) -> None:
-        """Give a QEMU that a fail-over started without image locks its locks, once the old one is gone."""
+        """Acquire the image locks skipped at fail-over, retrying until the old QEMU has exited."""
         delay_seconds = LOCK_INTERVAL_SECONDS
         while True:
             with trio.move_on_after(delay_seconds):
                 await guest.ended.wait()
                 return
-            # Only a failure waits longer, so that it does not fill the log.
+            # Back off only after an error, so that errors do not flood the log.
             delay_seconds = min(2 * delay_seconds, LONGEST_DELAY_SECONDS)
             with contained("restore the image locks of a VM", guest.name):
                 if await self._try_locks(guest):
@@ -281,26 +281,26 @@ class Power:
         if self._tasks.busy(vm.id) or vm.id in self._locking:
             return False
         migrating = vm.move is not None and vm.move.state != "arrived"
-        # A QEMU that the fence has frozen shows as paused, but answers nothing.
+        # A QEMU frozen by fencing shows as paused, but does not respond.
         if migrating or guest.held or guest.state not in ("running", "paused"):
             return False
         with _announced(self._locking, vm.id):
             if not await acquire_locks(self._pools, vm, guest):
                 return False
             await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
-        log.info("the VM has its image locks again", extra={"vm": vm.name})
+        log.info("VM reacquired its image locks", extra={"vm": vm.name})
         return True
 
     async def _supervise(self, guest: Guest, run: int) -> None:
-        """Watch *guest* for as long as it runs, then apply its restart policy."""
+        """Supervise *guest* until it exits, then apply its restart policy."""
         began = trio.current_time()
         while not guest.ended.is_set():
-            with contained("watch a VM", guest.name):
+            with contained("supervise a VM", guest.name):
                 await guest.attend()
                 break
             await trio.sleep(BEAT)
         status = ""
-        with contained("learn how a VM ended", guest.name):
+        with contained("read the exit status of a VM", guest.name):
             status = await self._hypervisor.how_it_ended(guest.id)
         crashed = guest.panicked or guest.internal_error
         clean = (status == "exit 0" or guest.shut_down) and not crashed
@@ -320,10 +320,10 @@ class Power:
                 await self._apply_policy(guest.id, run, clean=clean)
 
     def publish_state(self, guest: Guest) -> None:
-        """Pass on that the state of *guest* is another one."""
+        """Publish an event with the current state of *guest*."""
         ended = guest.ended.is_set()
         if guest.migrated_to:
-            # The VM does not stop: only its copy here does.
+            # The VM has not stopped: only its source QEMU has.
             if guest.settled.is_set():
                 self._events.publish("vm", guest.id, guest.name, migrated_to=guest.migrated_to)
             return
@@ -336,7 +336,7 @@ class Power:
         )
 
     def renamed(self, id: str, name: str) -> None:
-        """A running machine has another name from now on."""
+        """Update the name of a running guest after its VM was renamed."""
         if id in self.guests:
             self.guests[id].name = name
 
@@ -344,7 +344,7 @@ class Power:
 
     async def _apply_policy(self, id: str, run: int, *, clean: bool) -> None:
         while True:
-            # A task may have ended it, and has to record first which state is wanted.
+            # A task may have stopped the VM, and must record the desired state first.
             if not self._tasks.busy(id):
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
@@ -353,22 +353,24 @@ class Power:
             return
         if not clean:
             self.crashed_at[id] = time.time()
-        log.info("a VM ended: %s", self.last_exit.get(id, ""), extra={"vm": vm.name})
+        log.info("VM exited: %s", self.last_exit.get(id, ""), extra={"vm": vm.name})
         if restarts_after(vm, clean=clean):
             await self._restart(id, run)
         else:
             await self._inventory.update(id, wanted="stopped")
 
     def retry_start(self, id: str) -> None:
-        """Treat an automatic start that failed before QEMU was launched as a crash."""
+        """Retry an automatic start that failed before QEMU launched, as if the VM had crashed."""
         assert self._nursery is not None
         vm = self._down(id, 0)
         if vm is not None and restarts_after(vm, clean=False):
             self._nursery.start_soon(self._restart, id, 0)
 
     async def _restart(self, id: str, run: int) -> None:
-        """Start the VM after a delay that doubles with each failure. Once a QEMU is launched, further
-        restarts are up to that one's supervisor."""
+        """Restart the VM with exponential back-off until a QEMU launches.
+
+        Further restarts are up to that QEMU's supervisor.
+        """
         while (vm := self._down(id, run)) is not None:
             count = self.restarts[id] = self.restarts.get(id, 0) + 1
             delay_seconds = self._settings.restart_delay * 2 ** min(count - 1, 20)
@@ -377,14 +379,16 @@ class Power:
                 try:
                     if await self._start_when_possible(id, run, trio.CapacityLimiter(1)):
                         extra = {"vm": vm.name, "restarts": count}
-                        log.info("a VM was restarted by its policy", extra=extra)
+                        log.info("VM restarted by its restart policy", extra=extra)
                 except NovaCronError as exc:
-                    self.last_exit[id] = f"it could not be started again: {exc}"
+                    self.last_exit[id] = f"automatic restart failed: {exc}"
                     raise
 
     async def start_when_possible(self, id: str, slots: trio.CapacityLimiter) -> None:
-        """Start a VM that has not run since the node started, as soon as no task, rollback or absent pool
-        stands in the way, unless it is started or stopped meanwhile. Raises as :meth:`start`."""
+        """Autostart a VM as soon as no task, rollback or unavailable pool blocks it.
+
+        Does nothing if the VM is started or stopped meanwhile. Raises as :meth:`start`.
+        """
         await self._start_when_possible(id, 0, slots)
 
     async def _start_when_possible(self, id: str, run: int, slots: trio.CapacityLimiter) -> bool:
@@ -395,7 +399,7 @@ class Power:
                     if vm is None:
                         return False
                     if not self._note_obstacle(vm):
-                        # The pool may have gone since it was polled.
+                        # The pool may have become unavailable since it was polled.
                         with (
                             _announced(self._automatic_starts, id),
                             contextlib.suppress(PoolUnavailableError),
@@ -408,21 +412,21 @@ class Power:
             self.waiting.pop(id, None)
 
     def _down(self, id: str, run: int) -> Vm | None:
-        """The VM if it should be running, and has not been started since its QEMU number *run*."""
+        """Return the VM if it should be running and has not started since launch number *run*."""
         vm = self._inventory.machines.get(id)
         started = self._runs[id] != run or (id in self.guests and id not in self._only_disks)
         return None if vm is None or vm.wanted != "running" or started else vm
 
     def _note_obstacle(self, vm: Vm) -> bool:
-        """Whether *vm* cannot be started now; :attr:`waiting` then says why."""
+        """Return whether the start of *vm* is blocked, and publish why in :attr:`waiting`."""
         if absent := self._pools.absent(pools_of(vm, self._inventory.images)):
-            why = f"waiting for its pool: {absent.what}"
+            why = f"waiting for a storage pool: {absent.what}"
         elif kind := self._tasks.busy(vm.id):
-            why = f"waiting for the task {kind}"
+            why = f"waiting for task {kind}"
         elif task := self._tasks.pending_rollback(vm.id):
             why = f"waiting for the rollback of {task.kind}"
         elif vm.id in self._launching or vm.id in self.guests:
-            why = "waiting for another QEMU that has its disks open"
+            why = "waiting for another QEMU that has the VM's disks open"
         else:
             self.waiting.pop(vm.id, None)
             return False
@@ -432,26 +436,28 @@ class Power:
         return True
 
     async def wait_automatic_start(self, id: str) -> None:
-        """Return once the node is not starting the VM by itself, nor restoring its image locks: a task
-        must not begin beside that."""
+        """Wait until no automatic start or lock restoration is in progress for the VM.
+
+        A task must not run concurrently with either.
+        """
         while (over := self._automatic_starts.get(id, self._locking.get(id))) is not None:
             await over.wait()
 
     async def wait_launched(self, id: str) -> None:
-        """Return once no QEMU of the VM is on its way into :attr:`guests`."""
+        """Wait until no QEMU launch is in progress for the VM."""
         while id in self._launching:
             await self._launching[id].wait()
 
-    # --- Ending ----------------------------------------------------------------------------------
+    # --- Stopping--------------------------------------------------------------------------------
 
     async def stop(
         self, vm: Vm, *, force: bool, within: float, hurry: Callable[[], bool] = lambda: False
     ) -> None:
-        """Return once QEMU has ended. Harmless for a VM that is not running.
+        """Stop the VM, if it is running, and wait until QEMU has exited.
 
         Args:
-          within: Seconds that the guest has to shut down, unless *force*.
-          hurry: Polled meanwhile; true ends QEMU as *force* does.
+          timeout_seconds: How long the guest has to shut down, unless *force*.
+          should_force: Polled while waiting; true terminates QEMU as *force* does.
 
         Raises VmUnresponsiveError: the guest did not shut down in time, and is still running.
         """
@@ -459,7 +465,7 @@ class Power:
         if guest is None:
             return
         if not force and vm.id not in self._only_disks:
-            # Asking resumes a paused guest, which must not run here and on another node.
+            # The request resumes a paused guest, which must not run on two nodes.
             check_here(vm)
             await _shut_down(guest, within, hurry)
         if not guest.ended.is_set():
@@ -467,8 +473,10 @@ class Power:
         await guest.settled.wait()
 
     async def _guest_to_stop(self, machine: Vm) -> Guest | None:
-        """Asks the host too, so that no stop is reported while QEMU runs: a start that was cancelled may
-        have left one that nobody attends."""
+        """Return the VM's guest, adopting an unsupervised QEMU left by a cancelled start.
+
+        This ensures that a stop is never reported while QEMU is running.
+        """
         while True:
             await self.wait_launched(machine.id)
             if guest := self.guests.get(machine.id):
@@ -486,7 +494,7 @@ class Power:
 
 
 async def _shut_down(guest: Guest, within_seconds: float, hurry: Callable[[], bool]) -> None:
-    """Ask *guest* to shut down until it has, or until *hurry* says so."""
+    """Ask *guest* repeatedly to shut down until it does or *should_force* returns true."""
 
     async def keep_asking() -> None:
         while True:
@@ -505,9 +513,9 @@ async def _shut_down(guest: Guest, within_seconds: float, hurry: Callable[[], bo
             nursery.cancel_scope.cancel()
         return
     raise VmUnresponsiveError(
-        f"{guest.name} has not shut down",
-        why=guest.why or f"its guest was asked for {within_seconds:g} s",
-        remedy=f"wait and look again, or end it: novacron vm stop --force {guest.name}",
+        f"{guest.name} did not shut down",
+        why=guest.why or f"timed out after {within_seconds:g} s",
+        remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}",
     )
 
 
@@ -522,32 +530,31 @@ def _announced(under_way: dict[str, trio.Event], id: str) -> Iterator[None]:
 
 
 def restarts_after(vm: Vm, *, clean: bool) -> bool:
-    """Whether the restart policy starts *vm* again after it has ended by itself."""
+    """Return whether the restart policy restarts *vm* after it exits on its own."""
     return vm.restart == "always" or (vm.restart == "on-failure" and not clean)
 
 
 def check_here(machine: Vm) -> None:
-    """Raises VmConflictError: another node may run it, and two must never."""
+    """Raise VmConflictError if *vm* was handed over and may be running on another node."""
     move = machine.move
     if move is not None and move.state == "leaving":
         raise VmConflictError(
-            f"{machine.name} may run on {move.node_name} already",
-            why="it was handed over, and that node has not said yet whether it runs there",
-            remedy=f"start {move.node_name}, or restore connectivity: then this node asks it. If it "
-            "is gone for good, cancel the task vm.settle (`novacron task`)",
+            f"{machine.name} may already be running on {move.node_name}",
+            why="the migration handed the VM over, and the destination has not yet confirmed the result",
+            remedy=f"start {move.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
         )
 
 
 def _sentence(guest: Guest, status: str) -> str:
     when = time.strftime("%Y-%m-%d %H:%M:%S")
     if guest.panicked:
-        return f"its guest's kernel panicked at {when}"
+        return f"the guest kernel panicked at {when}"
     if guest.internal_error:
-        return f"KVM reported an internal error at {when}; see its qemu.log"
+        return f"KVM reported an internal error at {when}; see the VM's qemu.log"
     if guest.shut_down:
-        return f"its guest shut down at {when}"
+        return f"the guest shut down at {when}"
     if status == "exit 0":
-        return f"it was ended at {when}"
+        return f"the VM was powered off at {when}"
     if status.startswith("signal"):
-        return f"its QEMU was killed by {status} at {when}"
-    return f"its QEMU ended with {status or 'an unknown status'} at {when}"
+        return f"QEMU was killed by {status} at {when}"
+    return f"QEMU terminated with {status or 'an unknown status'} at {when}"

@@ -21,7 +21,7 @@ from novacron.vm.qemu.guest import LONGEST_START_SECONDS
 from novacron.vm.spec import Stored, Vm
 
 START_DEADLINE_SECONDS = LONGEST_START_SECONDS + 120.0
-"""For a start task, its time in the queue included; more for a large guest."""
+"""For a start task, including its time in the queue; scaled up for a large guest."""
 RESTART_SHUTDOWN_SECONDS = 60.0
 
 
@@ -45,7 +45,7 @@ class RestartTask(TaskArguments):
 
 
 class _MaybeForced(Stored):
-    """What stop, restart and delete tasks have in common. A delete never asks the guest."""
+    """The argument that stop, restart and delete tasks share. A delete is always forced."""
 
     force: bool = True
 
@@ -56,7 +56,7 @@ _MIGRATING = ("vm.migrate", "vm.settle")
 
 
 class PowerCommands:
-    """Changes which state a VM is wanted in, and brings it there."""
+    """Sets a VM's desired power state and brings the VM into it."""
 
     def __init__(
         self,
@@ -101,7 +101,7 @@ class PowerCommands:
         if vm.move is not None and vm.move.state == "arriving":
             raise VmConflictError(
                 f"cannot resume {vm.name}",
-                why=f"it is still migrating here from {vm.move.node_name}",
+                why=f"the VM is still migrating here from {vm.move.node_name}",
                 remedy="wait for the migration: novacron task list",
             )
         await guest.resume()
@@ -122,7 +122,7 @@ class PowerCommands:
             holds=[vm.id],
             overtakes=overtakes,
             deadline_seconds=deadline_seconds,
-            # A node that went down meanwhile does it when it is back.
+            # If the node goes down meanwhile, it resumes the task when it restarts.
             resumes=True,
         )
 
@@ -158,8 +158,11 @@ class PowerCommands:
 
     @contextlib.asynccontextmanager
     async def _undone_if_cancelled(self, context: TaskContext, vm: Vm) -> AsyncIterator[None]:
-        """Return *vm* to the state that was wanted before the task. This is no stored undo step, because a
-        task that the node's end interrupts is resumed, and its guest is to run on."""
+        """Return *vm* to its previous desired state if the task is cancelled.
+
+        Not a stored undo step: a task interrupted by a node stop is resumed, and its guest must
+        keep running.
+        """
         was_running = vm.id in self._power.guests
         try:
             yield
@@ -167,7 +170,7 @@ class PowerCommands:
             if context.cancelled and context.task.state != "done":
                 with trio.CancelScope(shield=True):
                     if not was_running or vm.id not in self._power.guests:
-                        # Also a QEMU whose launch was cut short, which nobody attends.
+                        # Also stops an unsupervised QEMU whose launch was interrupted.
                         await self._power.stop(vm, force=True, within=0)
                     if vm.wanted == "running":
                         await self._enqueue(StartTask(id=vm.id), vm, caller="")
@@ -182,22 +185,25 @@ class PowerCommands:
                 for task in self._tasks.active(vm.id)
             )
 
-        context.progress("" if force else "waiting for the guest")
+        context.progress("" if force else "waiting for the guest to shut down")
         await self._power.stop(vm, force=force, within=within_seconds, hurry=forced_task_waits)
 
     async def _stop_at_once(self, context: TaskContext, id: str) -> None:
-        """End QEMU beside the task that holds the VM. The record is written only after the earlier tasks
-        have ended, because they write it too; later ones wait for this one."""
+        """Terminate QEMU immediately, without waiting for the task that holds the VM.
+
+        The record is written only after earlier tasks have finished, because they write it too;
+        later tasks wait for this one.
+        """
         self._check_no_handover(id)
         earlier = list(takewhile(lambda task: task.id != context.task.id, self._tasks.active(id)))
         await self._cancel_starts([task for task in earlier if task.state == "waiting"])
-        # Cancelled in the middle, a launch could leave a QEMU that appears after the stop.
+        # A launch cancelled midway could leave a QEMU that appears after the stop.
         await self._power.wait_launched(id)
         await self._cancel_starts(earlier)
         await self._end_qemu(id)
         for task in earlier:
-            context.progress(f"stopped; waiting for {task.kind} to end")
-            with contextlib.suppress(KeyError):  # ended and forgotten meanwhile
+            context.progress(f"stopped; waiting for {task.kind} to finish")
+            with contextlib.suppress(KeyError):  # already ended and pruned
                 await self._tasks.ended(task.id)
         await self._power.wait_automatic_start(id)
         await self._end_qemu(id)
@@ -206,7 +212,7 @@ class PowerCommands:
         elif any(task.kind in _MIGRATING for task in earlier):
             raise VmConflictError(
                 f"{context.task.subject} has migrated to another node and may be running there",
-                remedy=f"stop it again: novacron vm stop --force {context.task.subject}",
+                remedy=f"repeat the stop: novacron vm stop --force {context.task.subject}",
             )
         else:
             await context.commit(result={"id": id, "name": context.task.subject})
@@ -227,7 +233,7 @@ class PowerCommands:
             await self._power.stop(vm, force=True, within=0)
 
     def _check_no_handover(self, id: str) -> None:
-        """While a migration hands the VM over, ending the QEMU here might leave it running there."""
+        """Refuse a forced stop during a migration hand-over: the VM may run on the destination."""
         vm = self._inventory.machines.get(id)
         if vm is not None and any(task.kind in _MIGRATING for task in self._tasks.active(id)):
             check_here(vm)

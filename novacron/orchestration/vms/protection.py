@@ -1,4 +1,4 @@
-"""What ``vm edit --protect`` forbids."""
+"""Enforces ``vm edit --protect``."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from novacron.vm.spec import Vm
 
 
 def check_unprotected(vm: Vm, action: str) -> None:
-    """Call it when the task is submitted and when it runs. *action*: as in "delete web".
+    """Raise VmConflictError if *vm* is protected. *action* reads like "delete web".
 
-    Raises VmConflictError: the VM is protected.
+    Call it both when the task is submitted and when it runs.
     """
     if vm.protect:
         raise VmConflictError(
             f"cannot {action}",
             why=f"{vm.name} is protected",
-            remedy=f"lift the protection first: novacron vm edit {vm.name} --no-protect",
+            remedy=f"remove the protection first: novacron vm edit {vm.name} --no-protect",
         )

@@ -44,7 +44,7 @@ class DeleteTask(TaskArguments):
 
 
 class UndoCreate(UndoStep):
-    """Also of a clone."""
+    """Rolls back the creation of a VM or a clone."""
 
     KIND = "remove_machine"
     id: str
@@ -82,7 +82,7 @@ class Provisioner:
         )
 
     async def delete(self, vm: Vm, *, caller: str, force: bool = True) -> Task:
-        """*force*: also if the VM is running when the task runs."""
+        """Queue a task that deletes *vm*; with *force*, even if it is running by then."""
         return await self._tasks.enqueue(
             DeleteTask(id=vm.id, force=force), vm.name, caller=caller, holds=[vm.id], resumes=True
         )
@@ -90,15 +90,15 @@ class Provisioner:
     async def _create(self, context: TaskContext, arguments: CreateTask) -> None:
         vm = arguments.machine
         await self._admission.admit(vm, Purpose.CREATE, runs=arguments.start)
-        # On record from here on: its name is taken, and a list shows it.
+        # Recorded from here on: the name is taken, and the VM is listed.
         async with self._admission.names.reserving(vm.name, vm.id):
             with trio.CancelScope(shield=True):
                 await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
                 self._inventory.cache(vm)
-        context.progress("creating its disks")
+        context.progress("creating disks")
         await self.make_files(vm)
         if arguments.start:
-            context.progress("starting it")
+            context.progress("starting the VM")
             await self._power.start(vm)
         wanted = {"wanted": "running"} if arguments.start else {}
         vm = self._inventory.machine(vm.id).model_copy(update=wanted)
@@ -116,9 +116,9 @@ class Provisioner:
         kept = []
         await self._power.stop(vm, force=True, within=0)
         await self._trash.available(pools_of_vm(vm))
-        # Its guest may have run for long, if the node was killed before the task's end.
+        # The guest may have run for a long time if the node was killed before the task finished.
         launched = await trio.Path(self._hypervisor.directory(vm.id)).is_dir()
-        # Where its directory is gone, an interrupted move to the trash has to be completed.
+        # If the VM's directory is missing, an interrupted move to the trash must be completed.
         if launched and (
             await self._trash.any_written(writable_disks(vm)) or not await self._trash.in_place(vm)
         ):
@@ -128,7 +128,7 @@ class Provisioner:
         return [entry.summary() for entry in kept]
 
     async def make_files(self, vm: Vm, but: Collection[str] = ()) -> None:
-        """Create the disks of *vm*, its seed and its state files, except in the pools *but*."""
+        """Create the disks, cloud-init seed and state files of *vm*, except in *skip_pools*."""
         if vm.pool not in but:
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
         for disk in writable_disks(vm):
@@ -144,7 +144,7 @@ class Provisioner:
 
     async def _delete(self, context: TaskContext, arguments: DeleteTask) -> None:
         if context.task.attempts > 1 and arguments.id not in self._inventory.machines:
-            # The node ended between the removal of the record and the end of this task.
+            # The node stopped after removing the record but before finishing this task.
             await self._inventory.forget_dependency(arguments.id)
             await context.commit()
             return
@@ -153,8 +153,8 @@ class Provisioner:
         if vm.id in self._power.guests and not arguments.force:
             raise VmConflictError(
                 f"cannot delete {vm.name}",
-                why=f"{vm.name} was started while this task waited",
-                remedy=f"stop it first, or: novacron vm delete --force {vm.name}",
+                why=f"{vm.name} was started while this task was queued",
+                remedy=f"stop the VM first, or run: novacron vm delete --force {vm.name}",
             )
         await self._trash.available(pools_of_vm(vm))
         await self._power.stop(vm, force=True, within=0)
@@ -168,14 +168,15 @@ class Provisioner:
             await context.commit(ending(vm), result=result)
 
     async def remove_files(self, vm: Vm, but: Collection[str] = ()) -> None:
-        """End *vm*, and delete what this host has of it, except its record and its files in the pools *but*.
+        """Stop *vm* and delete its files, except those in *skip_pools*. The record remains.
 
-        Raises VmError: one of its pools is absent; nothing was deleted.
+        Raises VmError: one of its pools is unavailable; nothing was deleted.
         """
         await self._power.stop(vm, force=True, within=0)
         for pool in await self._trash.available(pools_of_vm(vm) - set(but)):
             await driver_for(self._pools, pool.name).delete_vm(vm.id)
-        # It may have had a disk in any other pool. A change to a new pool would give it an identity.
+        # It may once have had a disk in any other pool. Skip new pools: a write would initialise
+        # them.
         for pool in self._pools.all():
             other = pool.name not in {*pools_of_vm(vm), *but}
             if other and self._pools.status(pool).state == "available":

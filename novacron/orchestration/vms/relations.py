@@ -1,7 +1,7 @@
-"""References from one VM to others: ``after``, ``near`` and ``away_from``. Pure.
+"""Pure functions for references between VMs: ``after``, ``near`` and ``away_from``.
 
-The settings hold names, which nodes of every release and the scheduler read. ``Vm.related_ids`` binds each
-name to the id of the VM that is meant, and the names follow that VM.
+The settings hold names, which nodes of every release and the scheduler read. ``Vm.related_ids``
+binds each name to a VM id, so that references follow a rename.
 """
 
 from __future__ import annotations
@@ -14,12 +14,10 @@ _SETTINGS = ("after", "near", "away_from")
 
 
 def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
-    """*vm* with its references bound and up to date; the same object if they are.
+    """Return *vm* with its references resolved to current names; the same object if unchanged.
 
-    A name whose id is unknown is bound anew: an older release stored no id, and an imported VM has a new one.
-
-    Args:
-      names: The name of every known VM, by id. Among VMs of one name the first is meant.
+    A name with an unknown id is bound again: older releases stored no id, and an imported VM has a
+    new one. *names* has every known VM's name by id; among duplicates the first wins.
     """
     ids: dict[str, str] = {}
 
@@ -41,9 +39,9 @@ def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
 
 
 def without_dependency(vm: Vm, deleted_id: str) -> Vm:
-    """*vm* without the deleted VM in ``after``; the same object if it is not there.
+    """Return *vm* without the deleted VM in ``after``; the same object if unchanged.
 
-    ``near`` and ``away_from`` keep the name: the VM that replaces db must still keep away from db-2.
+    ``near`` and ``away_from`` retain the name: a VM that replaces db must still avoid db-2.
     """
     after = tuple(name for name in vm.after if vm.related_ids.get(name) != deleted_id)
     return vm if after == vm.after else vm.model_copy(update={"after": after})

@@ -1,4 +1,4 @@
-"""Returning a VM to a snapshot or to an entry of the trash. The state that it leaves goes to the trash."""
+"""Restoring a VM to a snapshot or trash entry. The replaced state goes to the trash."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 MAX_TRASH_ENTRIES_PER_VM: Final = 500
-"""Each is part of the VM's record, which has to fit into a message to another node."""
+"""Entries are part of the VM's record, which must fit in one message to a peer."""
 
 
 class CleanUpTask(TaskArguments):
-    """Deletes those of the named files that no record needs when it runs, and merges overlays."""
+    """Deletes the listed files that no record needs any more, and merges overlays."""
 
     KIND = "vm.clean_up"
     id: str
@@ -57,7 +57,7 @@ class UndoRestore(UndoStep):
     made: tuple[tuple[str, str], ...]
     """The overlays that the restore creates."""
     entry: str = ""
-    """Id of the trash entry for the state that the restore displaces."""
+    """Id of the trash entry for the state that the restore replaces."""
 
 
 class Restores:
@@ -84,7 +84,7 @@ class Restores:
         tasks.register_undo(UndoRestore, self._roll_back)
 
     async def check(self, vm: Vm, target: Snapshot) -> None:
-        """Raises VmError: *vm* cannot return to *target* now."""
+        """Raise VmError if *vm* cannot be restored to *target* now."""
         memory = target.memory is not None
         try:
             await self._admission.admit(
@@ -102,8 +102,8 @@ class Restores:
         if target.displaced is None and len(entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
             raise VmCapacityError(
                 f"cannot restore {vm.name}",
-                why=f"the trash holds {MAX_TRASH_ENTRIES_PER_VM} of its earlier states, which is the limit",
-                remedy=f"purge them: novacron trash purge --vm {vm.name}; or keep them for less time",
+                why=f"the trash has reached its limit of {MAX_TRASH_ENTRIES_PER_VM} earlier states of this VM",
+                remedy=f"purge them: novacron trash purge --vm {vm.name}; or shorten the retention period",
                 key="orchestration.trash_retention",
             )
         home = driver_for(self._pools, vm.pool)
@@ -111,15 +111,15 @@ class Restores:
             if not await home.exists(file):
                 raise VmNotFoundError(
                     f"cannot restore {vm.name} to {target.name}",
-                    why=f"{file} is missing in the pool {vm.pool}",
+                    why=f"{file} is missing from pool {vm.pool}",
                     remedy="run `novacron pool check`",
                 )
 
     async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
-        """Return *vm* to *target*, and end the task. An entry of the trash is used up by that."""
+        """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
         await self.check(vm, target)
         lower = as_it_was(vm, target).disks
-        context.progress("preparing its disks")
+        context.progress("preparing disks")
         upper = await self._layers.above(vm, lower)
         restored = as_it_was(vm, target).model_copy(update={"disks": tuple(upper)})
         undo = UndoRestore(
@@ -175,17 +175,16 @@ class Restores:
 
     async def _start(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
-            context.progress("loading its memory")
+            context.progress("loading saved memory")
             guest = await self._power.start(vm, incoming=True)
             failure = partial(self._hypervisor.failure, vm.id)
             await saved_memory.load(guest, driver_for(self._pools, vm.pool), target.memory, failure)
         elif vm.wanted == "running":
-            context.progress("starting it")
+            context.progress("starting the VM")
             await self._power.start(vm)
 
     async def _has_changes(self, vm: Vm, target: Snapshot) -> bool:
-        """Whether the stopped *vm* holds anything that its current snapshot does not, and that a return to
-        *target* would replace."""
+        """Return whether restoring *target* would discard changes since the current snapshot."""
         base = next((one for one in vm.visible_snapshots() if one.id == vm.current), None)
         for disk in writable_disks(vm):
             overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
@@ -208,19 +207,19 @@ class Restores:
     # --- Rolling back ----------------------------------------------------------------------------
 
     async def _roll_back(self, undo: UndoRestore) -> Trashed:
-        """A VM that the restore ended is started again, without its memory."""
+        """Roll back a restore. A VM that the restore stopped is booted again, without its memory."""
         vm = self._inventory.machines.get(undo.id)
         if vm is None:
             return None
         await self._trash.available(pools_of_vm(vm))
         known = {snapshot.id for snapshot in vm.snapshots}
         earlier = _volumes(undo.hardware)
-        # A purge runs even while this rollback is due, and may have deleted the earlier state.
+        # A purge can run while this rollback is pending, and may have deleted the earlier state.
         whole = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
         if whole and set(_volumes(vm)) == set(undo.made):
             vm = await self._swap_back(vm, undo)
         if set(_volumes(vm)) != set(earlier):
-            # The VM has changed since: nothing of it is this task's any more.
+            # The VM has changed since, so nothing of it belongs to this task any more.
             return None
         if vm.id not in self._power.guests and undo.entry:
             copies = state_files.snapshot_copies(vm, undo.entry)
@@ -233,7 +232,7 @@ class Restores:
     async def _swap_back(self, vm: Vm, undo: UndoRestore) -> Vm:
         await self._power.stop(vm, force=True, within=0)
         entry = None
-        # The restored guest may have run for long, if the node was killed before the task's end.
+        # The restored guest may have run for a long time if the node was killed mid-task.
         if await self._trash.any_written(writable_disks(vm)):
             entry = displaced_state(vm, new_id(), self._trash.mark("rollback"))
             copies = state_files.snapshot_copies(vm, entry.id)
@@ -262,10 +261,10 @@ class Restores:
             await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
     async def clean_up_now(self, context: TaskContext, vm_id: str) -> None:
-        """Do the clean-ups that wait behind the calling task, which is about to take the VM away from them."""
+        """Run the VM's queued clean-ups now, before the calling task moves the VM off this node."""
         for task in self._tasks.active(vm_id):
             if task.kind in (CleanUpTask.KIND, MergeOverlays.KIND):
-                # Leftovers must not keep a VM from leaving; `pool check` names them.
+                # Leftovers must not block the move; `pool check` reports them.
                 with contextlib.suppress(VmError):
                     await self._delete_unused(context, CleanUpTask.model_validate(task.arguments))
 
@@ -275,7 +274,7 @@ class Restores:
 
     async def _delete_unused(self, context: TaskContext, arguments: CleanUpTask) -> None:
         vm = self._inventory.machines.get(arguments.id)
-        # A rollback that is still due needs the copies of state files.
+        # A pending rollback needs the copies of the state files.
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
             await self._trash.available([vm.pool])
             needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
@@ -285,8 +284,7 @@ class Restores:
 
 
 def as_it_was(vm: Vm, snapshot: Snapshot) -> Vm:
-    """*vm* with the hardware and the disks of *snapshot*, which must not be written to. Published ports
-    stay as they are now."""
+    """Return *vm* with the hardware and read-only disks of *snapshot*, and its current ports."""
     hardware = snapshot.hardware or vm.hardware()
     ports = {nic.id: nic.publish for nic in vm.nics}
     writable = {disk.id for disk in writable_disks(hardware)}

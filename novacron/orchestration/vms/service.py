@@ -1,5 +1,7 @@
-"""Operations on virtual machines: list, create, edit, delete. Every request is checked
-whole before anything is made; what takes time, or has effects on disk, becomes a task."""
+"""Operations on VMs: list, create, edit and delete.
+
+Every request is fully validated before anything changes; slow work and disk changes run as tasks.
+"""
 
 from __future__ import annotations
 
@@ -44,11 +46,11 @@ from novacron.vm.storage.pools import Pools
 
 
 class _ChangedMeanwhileError(Exception):
-    """The VM was changed while an edit was checked, which has to begin again."""
+    """The VM changed while an edit was being checked, so the edit must be retried."""
 
 
 class Machines:
-    """The virtual machines of this node."""
+    """The API-facing operations on this node's VMs."""
 
     def __init__(
         self,
@@ -98,14 +100,14 @@ class Machines:
         self.screen = access.screen
         self.port = access.port
 
-    # --- Looking ---------------------------------------------------------------------------------
+    # --- Queries ---------------------------------------------------------------------------------
 
     def list(self) -> Sequence[JsonObject]:
-        """All, by name. Queries no QEMU, so a hung VM does not block the list."""
+        """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
         return self.listed(self._inventory.machines.values())
 
     def listed(self, vms: Iterable[Vm]) -> Sequence[JsonObject]:
-        """Those as :meth:`list` shows them."""
+        """Return the list entries of *vms*, sorted by name."""
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [
@@ -115,11 +117,11 @@ class Machines:
         ]
 
     def has(self, reference: str) -> bool:
-        """Whether a VM of this node may be meant."""
+        """Return whether *reference* matches a VM on this node."""
         return bool(self._inventory.matching(reference))
 
     async def view(self, reference: str) -> JsonObject:
-        """One machine, with its disks, networks and snapshots."""
+        """Return the details of one VM, with its disks, NICs and snapshots."""
         machine = self._inventory.machine(reference)
         guest = self._power.guests.get(machine.id)
         used = {
@@ -150,12 +152,12 @@ class Machines:
             "replica": self._fence.replica(machine),
         }
 
-    # --- Making and unmaking ---------------------------------------------------------------------
+    # --- Changes ------------ ---------------------------------------------------------------------
 
     async def create(self, wanted: CreateVm, caller: str, machine_type: str = "") -> Task:
-        """Without a *machine_type* it gets this QEMU's newest.
+        """Validate a create request and queue its task. *machine_type* defaults to the newest.
 
-        Raises VmError: it cannot be made, and nothing was.
+        Raises VmError: the request is refused; nothing was created.
         """
         self.check_new(wanted.name)
         facts = await self._hypervisor.facts()
@@ -167,11 +169,11 @@ class Machines:
         return await self._provisioner.create(machine, start=wanted.start, caller=caller)
 
     async def check_name(self, name: str) -> None:
-        """Raises VmConflictError: a VM of any node has it."""
+        """Raise VmConflictError if a VM on any node has this name."""
         await self._admission.names.check(name)
 
     def check_new(self, name: str) -> None:
-        """Raises VmConflictError: no new machine may come here, or none of that name."""
+        """Raise VmConflictError if the node is cordoned or the VM name is taken."""
         self._admission.check_new(name)
 
     async def delete(self, wanted: DeleteVm, caller: str) -> Task:
@@ -180,14 +182,14 @@ class Machines:
         if machine.id in self._power.guests and not wanted.force:
             raise VmConflictError(
                 f"{machine.name} is running",
-                remedy=f"stop it first, or delete it all the same: novacron vm delete --force {machine.name}",
+                remedy=f"stop the VM first, or force the deletion: novacron vm delete --force {machine.name}",
             )
         return await self._provisioner.delete(machine, caller=caller, force=wanted.force)
 
     async def edit(self, request: EditVm) -> JsonObject:
-        """Change a VM's spec. The view says whether a running VM has to restart for it.
+        """Change a VM's spec and return its details, which say whether it needs a restart.
 
-        Raises VmError: it is refused, and nothing was changed.
+        Raises VmError: the edit is refused; nothing was changed.
         """
         id = self._inventory.machine(request.vm).id
         if request.cpu_model is not None:
@@ -215,7 +217,7 @@ class Machines:
         return await self.view(id)
 
     def _replace(self, before: Vm, after: Vm, current: Vm) -> Vm:
-        """*after*, if what admission has judged still holds at the moment of saving."""
+        """Return the edited VM, provided that the record has not changed since admission."""
         if current != before:
             raise _ChangedMeanwhileError
         self._check_idle(current)
@@ -235,6 +237,6 @@ class Machines:
         if busy := self._tasks.busy(machine.id):
             raise VmConflictError(
                 f"cannot change {machine.name} now",
-                why=f"a task works on it ({busy})",
-                remedy="wait for it, or cancel it: novacron task list",
+                why=f"the VM is busy with a task ({busy})",
+                remedy="wait for the task, or cancel it: novacron task list",
             )
