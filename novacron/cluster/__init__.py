@@ -1,4 +1,4 @@
-"""Who the nodes of a cluster are, and what they share.
+"""Cluster membership, trust and shared state.
 
 ``first_node``, ``join``, ``separation``   commands that create or join a cluster, or detach a clone
 ``addressed_token``, ``host_settings``     the token of ``cluster add``, and what ``cluster join`` configures

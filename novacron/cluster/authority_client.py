@@ -37,8 +37,7 @@ CONNECT_TIMEOUT: Final = 10.0
 ANSWER_TIMEOUT: Final = 35.0
 """Slightly more than the server's ``api.request_timeout``."""
 WHOLE_TIMEOUT: Final = 60.0
-"""Limits everything after connecting. The other timeouts restart with every byte, so a trickling
-server could otherwise block this command, and lock the data directory, forever."""
+"""Overall limit after connecting; the other timeouts restart with every byte received."""
 MAX_ANSWER: Final = 2 * 1024 * 1024
 """A certificate is 2 KiB; the CRL can reach 650 KiB as PEM."""
 _ALPN: Final = "http/1.1"

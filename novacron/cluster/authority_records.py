@@ -273,7 +273,7 @@ class RecordExchange:
             logger.debug("cannot look up join token %s: %s", id, exc)
 
     async def claim_token(self, id: str, node_id: str, key: str) -> None:
-        """Use the token up for *key* in the whole cluster, and note that in this node's file.
+        """Mark a join token as used by *key*, cluster-wide and in the local file.
 
         Raises:
           JoinTokenError: the token is used, revoked or expired.

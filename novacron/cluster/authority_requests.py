@@ -113,7 +113,7 @@ class AuthorityRequests:
                 await met.wait()
 
     async def renew(self) -> None:
-        """Have a peer issue a new certificate, and take it into use.
+        """Obtain a new node certificate from a peer and install it.
 
         Raises:
           RenewalError: no peer issued one; includes each peer's response.
@@ -156,7 +156,7 @@ class AuthorityRequests:
             return
         raise RenewalError(
             "cannot renew the node certificate",
-            why="; ".join(answers) if answers else "there is no session with any other node",
+            why="; ".join(answers) if answers else "no peer is connected",
             remedy="check that a node with the CA key is running and reachable through network.seeds; if the certificate expires, this node must join again",
             key="network.seeds",
         )
