@@ -1,9 +1,9 @@
-"""Spreading the trust bundle from peer to peer, and replacing the sessions that it outdates.
+"""Distributes the trust bundle between peers and replaces the sessions that it outdates.
 
-Peers tell each other their bundle's number; the one that is behind fetches, verifies and tells its
-own peers. As soon as both ends of a session have certificates of the new authority, the side that
-dialled opens a new session and then leaves the old one. So no member loses a session when the old
-authority is dropped.
+Peers announce their bundle number; one that is behind fetches and verifies the bundle, then
+announces it in turn. Once both ends of a session have certificates from the new CA, the initiator
+opens a new session before closing the old one, so no member is disconnected when the old CA is
+dropped.
 """
 
 from __future__ import annotations
@@ -28,25 +28,24 @@ logger = logging.getLogger("novacron.trust")
 
 ASK_TIMEOUT: Final = 15.0
 AGAIN_AFTER: Final = 10.0
-"""Seconds before a session with the same node is made anew once more: a peer that says one thing and
-shows another must not keep this node dialling."""
+"""Limits redials per node, in case a peer announces one issuer but presents another."""
 
 _NUMBER = Gauge(
     "novacron_trusted_roots_number",
-    "Number of the list of authorities this node goes by; 0 while the first one was never replaced.",
+    "Number of the CA bundle in use; 0 until the first CA rotation.",
 )
 _OFFERED = Counter(
     "novacron_trusted_roots_lists_total",
-    "Lists of authorities that peers have offered, by outcome.",
+    "CA bundles offered by peers, by outcome.",
     ("outcome",),
 )
 
 
 class BundleExchange:
-    """Keeps the list of trusted authorities up to date.
+    """Keeps the bundle of trusted CAs up to date.
 
     Args:
-      changed: Called whenever another list is in use, or another certificate because of it.
+      changed: Called when the bundle, or the issuer of this node's certificate, changes.
     """
 
     def __init__(self, security: Security, network: Network, changed: Callable[[], None]) -> None:
@@ -69,15 +68,15 @@ class BundleExchange:
         _NUMBER.set(self._in_use)
 
     async def pull(self, session: PeerSession, number: int, *, other_holders: bool) -> None:
-        """Ask the node of *session* for its list, which has the *number*.
+        """Fetch and install a peer's trust bundle if its *number* is newer than ours.
 
         Args:
-          other_holders: Whether other nodes hold the CA key, so that one of them may have made it.
+          other_holders: Whether other nodes hold the CA key and so may have created the bundle.
 
         Raises:
-          TrustBundleError: it is not to be believed.
-          NetworkError: it did not answer.
-          StorageFailedError: it cannot be kept; it is not in use.
+          TrustBundleError: the bundle failed verification.
+          NetworkError: the peer did not respond.
+          StorageFailedError: the bundle could not be saved, and is not in use.
         """
         certificates = self._security.certificates
         if number <= self.number:
@@ -90,12 +89,9 @@ class BundleExchange:
         if certificates.joined is None:
             if certificates.holds_authority:
                 raise SecurityError(
-                    "this node knows less of its own authority than its peers",
-                    why=f"they trust list {number}, and here is {self.number}: its pki/ is older than "
-                    "they are, as after a restore from an old backup",
-                    remedy="where the backup is from within the rotation, take the next steps again "
-                    "(`novacron pki rotate status`); else restore pki/ and secrets/ from the newest "
-                    "one; see the runbook authority-key",
+                    "this node's CA is older than that of its peers",
+                    why=f"peers trust CA bundle {number} but pki/ holds bundle {self.number}, as after a restore from an old backup",
+                    remedy="if the backup was taken during the rotation, repeat the remaining steps (`novacron pki rotate status`); otherwise restore pki/ and secrets/ from the newest backup; see the runbook authority-key",
                 )
             return
         data = await session.request(ROOTS, b"", within=ASK_TIMEOUT)
@@ -110,16 +106,14 @@ class BundleExchange:
             await self._applied(session)
 
     async def give(self, session: PeerSession, body: bytes) -> bytes:
-        """Handles :data:`~novacron.cluster.messages.ROOTS`."""
+        """Handle ``trust.roots``: return this node's trust bundle."""
         bundle = self._security.certificates.material.bundle
         return bundle.block() if bundle is not None else b""
 
     async def look(self) -> None:
-        """See what ``novacron pki rotate`` has changed on disk, and what has been renewed. Costs a
-        ``stat``.
+        """Pick up certificate renewals and on-disk changes made by ``novacron pki rotate``.
 
-        Raises:
-          SecurityError: what is on disk cannot be used.
+        Costs one ``stat``. Raises SecurityError if the files are unusable.
         """
         certificates = self._security.certificates
         if certificates.held_keys():
@@ -142,7 +136,7 @@ class BundleExchange:
         about = {"stage": bundle.stage, "authorities": list(certificates.authority_hashes())}
         origin = source.node_id if source is not None else "this node"
         logger.info(
-            "another list of trusted authorities is in use",
+            "activated a new CA bundle",
             extra={"number": bundle.number, **about, "source": origin},
         )
         expelled = self._network.expel_revoked()
@@ -150,8 +144,8 @@ class BundleExchange:
         try:
             await trio.to_thread.run_sync(certificates.revocations.remember_blocking)
         except RevocationListError:
-            # Of the authority that is gone; the newer one comes from the same peer, next.
-            logger.debug("the present list of revoked certificates is of a former authority")
+            # The CRL is signed by the dropped CA; the same peer sends the new one next.
+            logger.debug("the current CRL was signed by a retired CA")
         target = f"authorities:{bundle.number}"
         await record_change(self._security, "authority.trust", target, expelled, **about)
 
@@ -165,11 +159,11 @@ class BundleExchange:
         return not session.issuer == session.own_issuer == self._issuing
 
     def unsettled(self) -> bool:
-        """Whether a session is left that ends when the old authority is trusted no more."""
+        """Return whether any session would end when the old CA is no longer trusted."""
         return any(map(self._is_old, self._network.sessions()))
 
     def outdated(self, session: PeerSession, state: State) -> bool:
-        """Whether *session* is to be made anew, now that its peer has said *state*."""
+        """Return whether to reopen *session* under the new CA, given the peer's *state*."""
         last = self._redialled.get((session.node_id, self._issuing), -AGAIN_AFTER)
         return (
             session.role is Role.INITIATOR
@@ -186,8 +180,8 @@ class BundleExchange:
         try:
             await self._network.renew_session(session)
         except NovaCronError as exc:
-            # It ends once the old authority is trusted no more, and is dialled again then.
-            logger.debug("the session with %s is not made anew: %s", session.node_id, exc)
+            # The session ends when the old CA is dropped, and is redialled then.
+            logger.debug("cannot reopen the session with %s: %s", session.node_id, exc)
 
 
 async def record_change(
@@ -197,9 +191,9 @@ async def record_change(
     expelled: Sequence[tuple[str, NovaCronError]],
     **more: object,
 ) -> None:
-    """Audit a new trust bundle or revocation list, and log each node that it has *expelled*."""
+    """Audit a new trust bundle or CRL, and log each node that it *expelled*."""
     for node_id, why in expelled:
-        logger.warning("node %s is not served any more: %s", node_id, why)
+        logger.warning("disconnected untrusted node %s: %s", node_id, why)
     try:
         await security.record(action, target, expelled=[node for node, _ in expelled], **more)
     except SecurityError as exc:

@@ -1,8 +1,8 @@
-"""The component ``anchoring``: it checkpoints the audit log at intervals, and when the node stops.
+"""The ``anchoring`` component: checkpoints the audit log periodically and at shutdown.
 
-A checkpoint is the number and hash of the log's last record, stored in the shared database, where
-root of this machine cannot undo it. Checkpoints are not signed, since root has the key that would
-sign them. Nor do peers keep them: no rights protect a peer's file from root of that peer.
+A checkpoint (anchor) is the sequence number and hash of the last audit record, stored in the shared
+database, where root on this host cannot undo it. Checkpoints are not signed, since root has the
+signing key. Nor do peers store them: nothing protects a peer's file from that peer's root.
 """
 
 from __future__ import annotations
@@ -34,17 +34,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.anchoring")
 
 FIRST: Final = 10.0
-"""Seconds from the start to the first anchor: past the boot, which has better to do."""
+"""Keeps the first checkpoint out of the boot."""
 AGAIN: Final = 30.0
-"""Seconds after which one that failed is tried again, where that is sooner than the next."""
 OVERDUE: Final = 3
-"""Intervals without an anchor after which health says so. A restart of the server is none of them."""
+"""Failed intervals before health degrades; enough to ride out a database restart."""
 LAST_TIMEOUT: Final = 2.0
-"""Seconds the anchor at the stop may take. A database that is known to be away takes none."""
 
 
 class Checkpointer(ObservableComponent):
-    """Does nothing unless the nodes share a database."""
+    """Checkpoints the audit log periodically, if the nodes share a database."""
 
     name: ClassVar[str] = "anchoring"
     phase: ClassVar[Phase] = Phase.CORE
@@ -78,8 +76,10 @@ class Checkpointer(ObservableComponent):
         nursery.start_soon(self._keep)
 
     def _made(self) -> Checkpoints:
-        """Kept over restarts of the component: what was found wrong stays said. Blocks: it is imported
-        when it is needed, which no boot waits for."""
+        """Return the checkpoint writer, importing and creating it on first use. Blocks.
+
+        It outlives component restarts, so that detected conflicts stay reported.
+        """
         if self._anchors is None:
             from novacron.cluster.checkpoints import Checkpoints
 
@@ -104,13 +104,11 @@ class Checkpointer(ObservableComponent):
             await anchors.anchor()
         except DatabaseError as exc:
             if not self._failure:
-                logger.warning(
-                    "The audit log is not anchored in the database, which is tried again: %s", exc
-                )
+                logger.warning("cannot anchor the audit log in the database, will retry: %s", exc)
             self._failure = str(exc)
         else:
             if self._failure:
-                logger.info("The audit log is anchored in the database again.")
+                logger.info("audit log anchoring has recovered")
             self._failure = ""
             self._looked = trio.current_time()
 
@@ -127,15 +125,14 @@ class Checkpointer(ObservableComponent):
             anchor, why = next(iter(misfits.items()))
             return Health(
                 HealthState.DEGRADED,
-                f"the audit log does not fit its anchor of record {anchor.seq}, made at {anchor.when}: "
-                f"{why}; see the runbook audit-broken",
+                f"the audit log does not match its anchor for record {anchor.seq}, created at {anchor.when}: {why}; see the runbook audit-broken",
                 {"conflicts": len(misfits)},
             )
         since = trio.current_time() - self._looked
         if self._failure and since > OVERDUE * self._interval:
             return Health(
                 HealthState.DEGRADED,
-                f"the audit log was not anchored for {since:.0f} seconds: {self._failure}",
+                f"the audit log has not been anchored for {since:.0f} seconds: {self._failure}",
             )
         return HEALTHY
 

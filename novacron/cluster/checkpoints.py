@@ -1,4 +1,4 @@
-"""Checkpoints of the audit logs in the shared database (table ``audit_anchor``): adding and checking.
+"""Adds and verifies audit log checkpoints in the shared database (table ``audit_anchor``).
 
 Before a node adds a checkpoint it compares its log with its newest ones. If one does not match,
 either the table or the log was tampered with: root can rewrite the whole chain with valid hashes.
@@ -24,22 +24,24 @@ if TYPE_CHECKING:
     from novacron.security import AuditLog
 
 MISFIT_LIMIT: Final = 100
-"""Mismatches that are reported, so that a flood of false rows fills neither audit log nor memory."""
+"""Stops a flood of forged rows from filling the audit log or memory."""
 
 _LOG: Final = logging.getLogger("novacron.anchoring")
 _ANCHORS = Counter(
-    "novacron_audit_anchors_total", "Anchors of the audit log, by outcome.", ("outcome",)
+    "novacron_audit_anchors_total",
+    "Audit log checkpoints written to the database, by outcome.",
+    ("outcome",),
 )
 _MISFITS = Counter(
-    "novacron_audit_anchor_conflicts_total", "Anchors that the audit log of this node contradicts."
+    "novacron_audit_anchor_conflicts_total",
+    "Audit log checkpoints that do not match this node's audit log.",
 )
 
 
 KEPT: Final = 5_000
-"""Anchors of a node that stay: 17 days of five-minute ones, 1.5 MB at 310 bytes. The newest alone vouches for
-the whole log; older ones say since when a log that was rewritten is not what it was."""
+"""Per node: 17 days at five-minute intervals, 1.5 MB at 310 bytes each. The newest covers the whole
+log; older ones date a rewrite."""
 QUERY_TIMEOUT: Final = 5.0
-"""Seconds for one statement here. Nobody waits for it but the stop of the node, which has its own bound."""
 
 _MAY_CHANGE: Final = (
     "SELECT has_table_privilege('audit_anchor', 'UPDATE, DELETE, TRUNCATE')"
@@ -47,7 +49,7 @@ _MAY_CHANGE: Final = (
     " FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
     " WHERE c.oid = to_regclass('audit_anchor')"
 )
-"""The owner of a table can grant himself what he has not, and that of the schema can drop the table."""
+"""A table's owner can grant itself any privilege, and a schema's owner can drop the table."""
 
 
 _COLUMNS: Final = "node_id, seq, hash, recorded"
@@ -64,17 +66,17 @@ _NEWEST_OF_EACH: Final = (
     " ON a.node_id = newest.id AND a.seq = newest.seq"
     " ORDER BY a.recorded DESC, a.node_id, a.hash LIMIT :kept"
 )
-"""From one node to the next along the key: a server reads two rows a node where it would read millions."""
+"""Skips from node to node along the index, reading two rows per node rather than millions."""
 
 
 class CheckpointTable:
-    """Each method raises DatabaseError."""
+    """Queries on the ``audit_anchor`` table. Every method may raise DatabaseError."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def add(self, anchor: AuditCheckpoint) -> bool:
-        """Note *anchor*; False where it is noted already."""
+        """Insert a checkpoint; return False if it already exists."""
         added = await self._database.store.execute(
             f"INSERT INTO audit_anchor ({_COLUMNS})"
             " VALUES (:node_id, :seq, :hash, :recorded) ON CONFLICT DO NOTHING",
@@ -84,8 +86,7 @@ class CheckpointTable:
         return added > 0
 
     async def around(self, node_id: str, seq: int) -> list[AuditCheckpoint]:
-        """The newest anchors at or before the record *seq*, and all after it (a hundred in all): what a
-        log that ends with *seq* can be asked about. Oldest first."""
+        """Return up to 100 checkpoints, starting with the last at or before record *seq*."""
         rows = await self._database.store.fetch_all(
             f"SELECT {_COLUMNS} FROM audit_anchor WHERE node_id = :node_id"
             " AND seq >= COALESCE((SELECT max(seq) FROM audit_anchor"
@@ -96,8 +97,7 @@ class CheckpointTable:
         return [AuditCheckpoint(*row) for row in rows]
 
     async def newest(self, node_id: str) -> list[AuditCheckpoint]:
-        """The last :data:`KEPT` of the node *node_id*, or where that is empty the newest of each; newest
-        first."""
+        """Return a node's checkpoints, newest first, or each node's latest if *node_id* is empty."""
         rows = await self._database.store.fetch_all(
             _OF_ONE if node_id else _NEWEST_OF_EACH,
             {"kept": KEPT} | ({"node_id": node_id} if node_id else {}),
@@ -107,14 +107,14 @@ class CheckpointTable:
         return [AuditCheckpoint(*row) for row in rows]
 
     async def may_change(self) -> bool:
-        """Whether the database lets the nodes change or remove anchors. SQLite always does."""
+        """Return whether nodes may update or delete checkpoints; always true with SQLite."""
         if self._database.store.engine != "postgresql":
             return True
         row = await self._database.store.fetch_one(_MAY_CHANGE, within=QUERY_TIMEOUT)
         return row is None or bool(row[0])
 
     async def thin(self, node_id: str) -> int:
-        """Remove all but the newest :data:`KEPT` of *node_id*; how many went."""
+        """Delete a node's checkpoints beyond :data:`MAX_CHECKPOINTS`; return the number deleted."""
         return await self._database.store.execute(
             "DELETE FROM audit_anchor WHERE node_id = :node_id AND seq <= (SELECT seq"
             " FROM audit_anchor WHERE node_id = :node_id ORDER BY seq DESC LIMIT 1 OFFSET :kept)",
@@ -124,10 +124,7 @@ class CheckpointTable:
 
 
 class Checkpoints:
-    """
-    Args:
-      now: Seconds since the epoch.
-    """
+    """Verifies the audit log against its checkpoints and adds new ones."""
 
     def __init__(
         self,
@@ -142,24 +139,23 @@ class Checkpoints:
         self._node_id = node_id
         self._now = now
         self.last: AuditCheckpoint | None = None
-        """The newest that this process has noted."""
+        """The latest checkpoint written by this process."""
         self.misfits: dict[AuditCheckpoint, str] = {}
-        """Anchors that the log contradicts, and how; kept until the node is started anew."""
+        """Checkpoints that the log contradicts, with the reason; kept until the node restarts."""
         self.append_only: bool | None = None
-        """Whether the database keeps the nodes from changing and removing anchors; None: not asked."""
+        """Whether the database forbids changing checkpoints; None until checked."""
 
     async def anchor(self) -> bool:
-        """Note where the log stands; False where nothing was recorded since the last time.
+        """Checkpoint the end of the audit log; return False if the log has not grown.
 
-        Raises:
-          DatabaseError: it could not be noted. It is harmless to try again.
+        Raises DatabaseError, after which a retry is safe.
         """
         end = await trio.to_thread.run_sync(self._end)
         if end is None or (self.last is not None and end == (self.last.seq, self.last.hash)):
             return False
         try:
             if await self._look(*end):
-                # What was found is on record by now, and belongs to what is anchored.
+                # Reporting a conflict appended a record, which the checkpoint should cover.
                 end = await trio.to_thread.run_sync(self._end) or end
             seq, hash = end
             anchor = AuditCheckpoint(self._node_id, seq, hash, self._now())
@@ -185,9 +181,10 @@ class Checkpoints:
         }
 
     def _end(self) -> tuple[int, str] | None:
-        """Number and hash of the last record, which is on the disk; None: there is none. Blocks.
+        """Return the sequence number and hash of the last durable audit record, or None. Blocks.
 
-        The head's, since the command line writes to the log too."""
+        Prefers the head file, since the CLI also appends to the log.
+        """
         try:
             head = self._audit.head.read()
         except (OSError, ValueError):
@@ -198,8 +195,7 @@ class Checkpoints:
         return (status["last_seq"], status["last_hash"]) if status["last_seq"] else None
 
     async def _look(self, seq: int, hash: str) -> bool:
-        """Hold the log, which ends with the record *seq*, against the newest anchors, this process's own
-        included; whether there was anything new to report."""
+        """Verify the log against recent checkpoints; return whether a new conflict was reported."""
         reported = False
         for anchor in await self._table.around(self._node_id, seq):
             if anchor in self.misfits or len(self.misfits) >= MISFIT_LIMIT:
@@ -211,9 +207,9 @@ class Checkpoints:
         return reported
 
     async def _contradiction(self, anchor: AuditCheckpoint, seq: int, hash: str) -> str:
-        """How the log contradicts *anchor*; empty where it does not."""
+        """Return how the audit log contradicts *anchor*, or an empty string if it matches."""
         if anchor.seq > seq:
-            return f"the log ends with record {seq}: its end was cut off, or an older copy put back"
+            return f"the log ends at record {seq}: it was truncated or replaced by an older copy"
         found: str | None = hash
         if anchor.seq != seq:
             try:
@@ -221,23 +217,21 @@ class Checkpoints:
                     stored_hash, self._audit.directory, anchor.seq
                 )
             except OSError as exc:
-                _LOG.warning("The audit log cannot be held against its anchors: %s", exc)
+                _LOG.warning("cannot verify the audit log against its anchors: %s", exc)
                 return ""
-        # None: nothing can be said. Files that go because they are old take their anchors' records along,
-        # and a verification says from where on it verified.
+        # None is inconclusive: retention deletes old log files along with their anchored records,
+        # and a verification reports where it started.
         if found is None or found == anchor.hash:
             return ""
         if not found:
-            return "the log has no such record, or a damaged one"
-        return f"the log has the hash {found} there: this record, or one before it, was made anew"
+            return "the record is missing or corrupt"
+        return f"the record has hash {found}: it or an earlier record was rewritten"
 
     async def _report(self, anchor: AuditCheckpoint, why: str) -> None:
         self.misfits[anchor] = why
         _MISFITS.inc()
         _LOG.error(
-            "The audit log does not fit what was anchored: record %d, anchored at %s with the hash %s; "
-            "%s. If nobody put back an older data directory, somebody rewrote the log, or wrote to the "
-            "table audit_anchor. Run `novacron audit verify --anchors`, and see the runbook audit-broken.",
+            "the audit log does not match its anchor: record %d, anchored at %s with hash %s; %s; unless an older data directory was restored, the log or the table audit_anchor was tampered with; run `novacron audit verify --anchors` and see the runbook audit-broken",
             anchor.seq,
             anchor.when,
             anchor.hash,
@@ -252,7 +246,7 @@ class Checkpoints:
                 details={"anchored": anchor.hash, "recorded": anchor.when, "why": why},
             )
         except SecurityError as exc:
-            _LOG.error("That is not in the audit log: %s", exc)
+            _LOG.error("cannot record the anchor conflict in the audit log: %s", exc)
 
     async def _tidy(self) -> None:
         try:
@@ -260,5 +254,5 @@ class Checkpoints:
             if not self.append_only:
                 await self._table.thin(self._node_id)
         except DatabaseError as exc:
-            # What matters is noted; the next anchor tries again.
-            _LOG.debug("old anchors of the audit log stay: %s", exc)
+            # The checkpoint itself is stored; the next one retries the pruning.
+            _LOG.debug("cannot prune old audit log anchors: %s", exc)

@@ -1,4 +1,4 @@
-"""The errors between a node and the authority it joins."""
+"""Errors of joining a cluster and of trust between nodes."""
 
 from __future__ import annotations
 
@@ -18,54 +18,54 @@ from novacron.errors import (
 
 
 class AuthorityUnreachableError(NetworkError, TransientError):
-    """The authority's node does not answer."""
+    """The node with the CA key is unreachable."""
 
     code: ClassVar[str] = "trust.unreachable"
 
 
 class NotTheInterfaceError(NetworkError, InvalidError):
-    """The service at the address is not the REST interface of an authority's node."""
+    """The service at the address is not the REST API of a CA node."""
 
     code: ClassVar[str] = "trust.wrong_address"
 
 
 class WrongAuthorityError(SecurityError, DeniedError):
-    """The other side is not the authority the token was made by. It was told nothing."""
+    """The server's CA does not match the join token. Nothing was sent."""
 
     code: ClassVar[str] = "trust.wrong_authority"
 
 
 class JoinRefusedError(SecurityError, DeniedError):
-    """The authority's node does not let this one in."""
+    """The CA node rejected the join request."""
 
     code: ClassVar[str] = "trust.refused"
 
 
 class JoinAnswerError(SecurityError, RemoteProtocolError):
-    """The authority's node answers what makes no sense."""
+    """The CA node sent an invalid response to the join request."""
 
     code: ClassVar[str] = "trust.answer"
 
 
 class LivedNodeError(SecurityError, ConflictError):
-    """The node has an id, an authority or a cluster that the command would make it lose."""
+    """The command would discard the node's existing id, CA or cluster membership."""
 
     code: ClassVar[str] = "trust.lived"
 
 
 class HostSettingsError(ConfigError, ConflictError):
-    """The host or its configuration stands against the settings that a cluster needs."""
+    """The host or its configuration conflicts with the settings that a cluster needs."""
 
     code: ClassVar[str] = "config.cluster_settings"
 
 
 class TrustMessageError(SecurityError, RemoteProtocolError):
-    """A peer said something about trust that makes no sense."""
+    """A peer sent an invalid trust message."""
 
     code: ClassVar[str] = "trust.message"
 
 
 class RenewalError(SecurityError, UnavailableError):
-    """No peer has renewed the certificate."""
+    """No peer renewed the node certificate."""
 
     code: ClassVar[str] = "trust.renewal"

@@ -1,4 +1,4 @@
-"""``novacron pki init``: what the first node of a cluster needs before its first boot."""
+"""``novacron pki init``: prepares the first node of a cluster before its first boot."""
 
 from __future__ import annotations
 
@@ -14,27 +14,26 @@ from novacron.security.pki.inspection import authority_name, load_certificates
 
 
 def found(directory: DataDirectory, settings: Settings, name: str) -> bool:
-    """Make identity, master key, keyring and authority, where they are not there yet; returns
-    whether the authority was made. Blocks. In the order in which a first boot makes them, so that
-    whatever is cut short here is gone on with there.
+    """Create the node id, master key, keyring and CA if missing; return whether the CA is new.
+
+    Blocks. Uses the same order as a first boot, which can therefore resume an interrupted run.
 
     Args:
-      name: The cluster's name, for people; empty for the node's id.
+      name: The cluster's display name; if empty, the node id.
 
     Raises:
-      LivedNodeError: this node trusts another authority, or its own has another name.
-      DataDirectoryBusyError: the node runs, and has no authority yet.
-      KeyringError, CertificateError, StorageFailedError: of what is there.
+      NodeInitializedError: this node trusts another CA, or its CA has a different name.
+      DataDirectoryBusyError: the node is running and has no CA yet.
+      KeyringError, CertificateError, StorageFailedError: existing files are unusable.
     """
     security = settings.security
     if security.ca_certificate or (directory.pki / "joined.json").exists():
         raise LivedNodeError(
-            "this node makes no authority",
-            why="it trusts one from outside, as configured"
+            "cannot create a CA on this node",
+            why="it is configured to trust an external CA"
             if security.ca_certificate
-            else "it has joined the authority of another node",
-            remedy="run this on the node that is to hold the authority; `novacron pki show` tells "
-            "which one this node trusts",
+            else "it has joined another node's CA",
+            remedy="run this command on the node that should hold the CA; `novacron pki show` shows which CA this node trusts",
             key="security.ca_certificate" if security.ca_certificate else "",
         )
     path = directory.pki / "ca.pem"
@@ -42,10 +41,9 @@ def found(directory: DataDirectory, settings: Settings, name: str) -> bool:
         present = authority_name(load_certificates(path.read_bytes(), str(path))[0])
         if name and present != name:
             raise LivedNodeError(
-                "the authority is not renamed",
-                why=f"it is called {present}, in a certificate that others may trust",
-                remedy="leave --name out to go on with it; for a new authority, move pki/ca.key and "
-                "pki/ca.pem away first, after which every node has to join again",
+                "cannot rename the CA",
+                why=f"it is named {present} in a certificate that other nodes may trust",
+                remedy="omit --name to keep the CA; for a new CA, first move pki/ca.key and pki/ca.pem elsewhere, then join every node again",
             )
         return False
     with prepared(directory, "novacron pki init"):

@@ -1,5 +1,4 @@
-"""Chooses the settings with which a node takes part in a cluster, and checks them against the host and
-the operator's configuration."""
+"""Chooses a node's cluster settings and checks them against the host and its configuration."""
 
 from __future__ import annotations
 
@@ -21,13 +20,13 @@ def choose(
     name: str = "",
     seeds: Sequence[str] = (),
 ) -> dict[str, Any]:
-    """The settings, by key, of a node that others reach at *host*; *port* is its peer port.
+    """Return the cluster settings for a node reachable at *host* with peer port *port*.
 
     Args:
-      configured: The operator's configuration alone, which wins over what is chosen here.
+      configured: Only the operator's configuration, which takes precedence.
 
     Raises:
-      HostSettingsError: that configuration sets a key so that the cluster would not work.
+      HostSettingsError: that configuration would break the cluster.
     """
     own = configured.settings.network.advertise_address
     if own and host_of(own) == host:
@@ -36,7 +35,7 @@ def choose(
         advertised = join_address(host, port)
     else:
         raise _conflict(configured, [("network.port", "a fixed port")])
-    # A cluster on one computer, for trying things out, opens no port to the network.
+    # A single-host test cluster opens no port to the network.
     local = is_loopback(host)
     listen = host if local else "::" if ":" in host else "0.0.0.0"
     values: dict[str, Any] = {"system.name": name} if name else {}
@@ -81,33 +80,32 @@ def _conflict(
             f"needs {wanted}"
             for key, wanted in conflicts
         ),
-        remedy="remove that from the configuration and run the command again; nothing was changed",
+        remedy="remove the conflicting settings and run the command again; nothing was changed",
         key=conflicts[0][0],
     )
 
 
 def own_address(text: str) -> str:
-    """The IP address *text* in its usual spelling. Raises HostSettingsError unless this host has it."""
+    """Normalise an IP address, raising HostSettingsError unless this host has it."""
     try:
         address = ipaddress.ip_address(text.strip().strip("[]"))
     except ValueError:
-        why = "it is not an IP address without a port or prefix length"
+        why = "expected an IP address without a port or prefix length"
     else:
-        why = "other hosts cannot connect to it"
+        why = "other hosts cannot connect to that address"
         if not (address.is_unspecified or address.is_multicast or "%" in text):
-            why = _bind_failure(str(address), 0) and "this host does not have it"
+            why = _bind_failure(str(address), 0) and "the address is not assigned to this host"
     if why:
         raise HostSettingsError(
             f"cannot use the address {text[:80]!r}",
             why=why,
-            remedy="name one that `ip address` lists; for a host name or NAT, set "
-            "network.advertise_address in the configuration and leave --address out",
+            remedy="specify an address that `ip address` lists; for a host name or NAT, set network.advertise_address in the configuration and omit --address",
         )
     return str(address)
 
 
 def address_towards(addresses: Sequence[str]) -> str:
-    """This host's address on the route to the first of *addresses* that has one. Sends nothing."""
+    """Return the local address used to reach the first routable address. Sends nothing."""
     why = ""
     for address in addresses:
         try:
@@ -122,19 +120,19 @@ def address_towards(addresses: Sequence[str]) -> str:
     raise AuthorityUnreachableError(
         f"this host has no route to the cluster at {', '.join(addresses)}",
         why=why,
-        remedy="connect it to the cluster's network, and run the command again",
+        remedy="connect the host to the cluster network and run the command again",
     )
 
 
 def check_ports_free(configured: LoadedConfiguration) -> None:
-    """Raises HostSettingsError if the stopped node could not listen: a join cannot be undone."""
+    """Raise HostSettingsError if the API or peer port is in use, since a join is irreversible."""
     for section in ("api", "network"):
         host, port = (configured.value(f"{section}.{key}") for key in ("listen_address", "port"))
         if why := _bind_failure(host, port):
             raise HostSettingsError(
                 f"cannot listen on {f'port {port}' if is_wildcard(host) else join_address(host, port)}",
                 why=why,
-                remedy=f"stop the program that uses it (`ss -ltnp`), or change {section}.port",
+                remedy=f"stop the program that uses the port (`ss -ltnp`), or change {section}.port",
                 key=f"{section}.port",
             )
 
@@ -145,7 +143,7 @@ def _bind_failure(host: str, port: int) -> str:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((host, port))
     except PermissionError:
-        return ""  # The service may have the right to a low port, which this command lacks.
+        return ""  # Unlike this command, the service may be allowed to bind a low port.
     except OSError as exc:
         return exc.strerror or str(exc)
     return ""

@@ -1,6 +1,6 @@
-"""Typed records in the shared state, of which every node keeps a copy on disk.
+"""Typed records in the cluster state, replicated to disk on every node.
 
-``collection``   declares a kind of record
-``service``      reads and changes records, and keeps the local copy current
-``local_copy``   the file that holds the copy
+``collection``   declares a record type
+``service``      reads and writes records, and keeps the local replica current
+``local_copy``   the file that holds the replica
 """

@@ -1,4 +1,4 @@
-"""A kind of record in the shared state: its keys and its encoding."""
+"""A record type in the cluster state: its keys and its encoding."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pydantic import BaseModel, ConfigDict
 from novacron.cluster.state.store import Delete, Expect, Put, Revision
 
 PREFIX: Final = "c/"
-"""Of all collections, so that one watch follows them."""
+"""Common to all collections, so that one watch covers them."""
 VOTERS_ONLY_PREFIX: Final = "c/trust/"
-"""Records that grant access. Voters refuse changes of them from other nodes, so that the key of a node
-that does not vote is not enough to make a token or admit a host."""
+"""Records that grant access. Only voters may change them, so that a non-voter's key is not enough
+to create a token or admit a host."""
 
 
 class SharedRecord(BaseModel):
-    """Unknown fields are kept: during a rolling upgrade, an older node rewrites records of a newer one."""
+    """Base class of collection records; keeps unknown fields to survive rolling upgrades."""
 
     model_config = ConfigDict(frozen=True, extra="allow", defer_build=True)
 
@@ -25,10 +25,10 @@ T = TypeVar("T", bound=SharedRecord)
 
 
 class Collection(Generic[T]):
-    """Declare one as a module constant, beside its record.
+    """A named set of typed records in the cluster state, declared as a module constant.
 
     Args:
-      name: Stored in every key, so it never changes. It has no slash.
+      name: Part of every key, so it must never change. Contains no slash.
     """
 
     def __init__(self, name: str, record: type[T], *, voters_only: bool = False) -> None:
@@ -43,15 +43,15 @@ class Collection(Generic[T]):
         return Delete(self.prefix + key)
 
     def expect(self, key: str, revision: Revision | None) -> Expect:
-        """A condition of a commit. *revision* None: the record must not exist."""
+        """Build a commit condition on the record's revision; None requires it not to exist."""
         return Expect(self.prefix + key, revision)
 
     def decode(self, value: bytes) -> T:
-        """Raises ValueError: *value* is no such record."""
+        """Parse a stored record; raise ValueError if it is invalid."""
         return self._record.model_validate_json(value)
 
 
 def prefix_of(key: str) -> str:
-    """The prefix of the collection that the state's *key* belongs to."""
+    """Return the prefix of the collection that *key* belongs to."""
     root = VOTERS_ONLY_PREFIX if key.startswith(VOTERS_ONLY_PREFIX) else PREFIX
     return f"{root}{key.removeprefix(root).partition('/')[0]}/"

@@ -1,7 +1,7 @@
-"""The file with this node's copy of the collections. All methods block.
+"""The file that holds this node's replica of the collections. All methods block.
 
-SQLite, so that one changed record costs one row however many there are. The copy can always be fetched
-again, so a damaged file is replaced.
+It uses SQLite so that changing one record writes one row. The replica can always be fetched again,
+so a corrupt file is replaced.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class LocalCopy:
         try:
             return dict(self._connect().execute("SELECT key, CAST(value AS BLOB) FROM record"))
         except (sqlite3.Error, OSError) as exc:
-            logger.warning("cannot read the copy of the shared state in %s: %s", self._path, exc)
+            logger.warning("cannot read the cluster state replica in %s: %s", self._path, exc)
             self.close()
             return {}
 
@@ -46,7 +46,7 @@ class LocalCopy:
             raise OSError(str(exc)) from exc
 
     def replace(self, records: Mapping[str, bytes]) -> None:
-        """Make *records* the whole copy. Raises OSError."""
+        """Replace the whole replica with *records*. Raises OSError."""
         try:
             stored = dict(self._connect().execute("SELECT key, value FROM record"))
         except sqlite3.Error as exc:

@@ -1,7 +1,7 @@
-"""Reads and changes the records of collections, and keeps this node's copy of them current.
+"""Reads and writes collection records, and keeps this node's replica current.
 
-Display and find things by :meth:`Collections.view`, which needs no quorum and may be stale. Decide by
-:meth:`Collections.commit` or :meth:`Collections.update`.
+For display and lookup use :meth:`Collections.view`, which needs no quorum and may be stale. For
+decisions use :meth:`Collections.commit` or :meth:`Collections.update`.
 """
 
 from __future__ import annotations
@@ -40,22 +40,23 @@ CONCURRENT_PUBLICATIONS: Final = 16
 
 
 class Collections:
-    """
+    """Access to the typed records in the cluster state, with a local replica.
+
     Args:
-      path: The file of the local copy.
-      is_voter: Whether this node may change the collections that are ``voters_only``.
+      path: The replica's file.
+      is_voter: Whether this node may change ``voters_only`` collections.
     """
 
     def __init__(self, store: StateStore, path: Path, is_voter: Callable[[], bool]) -> None:
         self.is_voter = is_voter
         self.synchronized = trio.Event()
-        """Set once this run has listed the state. Until then the copy is what the last run left."""
+        """Set after the first full listing; until then the replica dates from the last run."""
         self._store = store
         self._copy = LocalCopy(path)
         self._values: dict[str, bytes] = {}
         self._position: Revision | None = None
         self._ahead: dict[str, Revision] = {}
-        """Keys whose value in the copy is newer than the watch, by this node's own commits and reads."""
+        """Keys for which this node's own reads and commits are ahead of the watch."""
         self._views: dict[str, tuple[Collection[Any], dict[str, Any]]] = {}
         self._subscribers: dict[str, list[Callable[[str], None]]] = {}
         self._reload_subscribers: list[Callable[[], None]] = []
@@ -67,10 +68,10 @@ class Collections:
         self._publish_wanted = trio.Event()
         self._following = trio.CancelScope()
 
-    # --- The local copy ----------------------------------------------------------------------------
+    # --- The local replica-------------------------------------------------------------------------
 
     def view(self, collection: Collection[T]) -> Mapping[str, T]:
-        """The records by key, without unreadable ones. It is live: do not iterate across an ``await``."""
+        """Return a live view of the readable records by key; never iterate it across ``await``."""
         if collection.prefix not in self._views:
             self._views[collection.prefix] = collection, {}
             for key, value in self._values.items():
@@ -79,7 +80,7 @@ class Collections:
         return self._views[collection.prefix][1]
 
     def records(self) -> dict[str, bytes]:
-        """The whole copy, by the keys of the state."""
+        """Return all raw records in the local replica, by full key."""
         return dict(self._values)
 
     def subscribe(self, collection: Collection[Any], changed: Callable[[str], None]) -> None:
@@ -87,8 +88,10 @@ class Collections:
         self._subscribers.setdefault(collection.prefix, []).append(changed)
 
     def subscribe_reload(self, reloaded: Callable[[], None]) -> None:
-        """Call *reloaded* after each full listing. The state may have been restored or replaced then, so
-        owners of records publish those that are missing."""
+        """Call *reloaded* after each full listing of the cluster state.
+
+        The state may have been restored or replaced, so owners should republish missing records.
+        """
         self._reload_subscribers.append(reloaded)
 
     def unsubscribe(self, callback: Callable[..., None]) -> None:
@@ -101,7 +104,7 @@ class Collections:
     async def read(
         self, collection: Collection[T], key: str, *, within: float = WITHIN
     ) -> tuple[T | None, Revision | None]:
-        """The current record and its revision, for a commit to expect.
+        """Read a record and its revision, for use as a commit condition.
 
         Raises:
           StateAwayError: there is no quorum.
@@ -115,8 +118,8 @@ class Collections:
             return collection.decode(entry.value), entry.revision
         except ValueError as exc:
             raise StateInvalidError(
-                f"cannot read the record {key} of the cluster's {collection.name}",
-                why="it is damaged, or a newer release wrote it",
+                f"cannot read record {key} in the cluster's {collection.name}",
+                why="the record is corrupt or was written by a newer release",
                 remedy="upgrade this node",
             ) from exc
 
@@ -127,9 +130,9 @@ class Collections:
         *,
         within: float = WITHIN,
     ) -> Revision | None:
-        """As :meth:`StateStore.commit`, with any keys. Views show the changes when it returns."""
+        """Commit like :meth:`StateStore.commit`, and update the views before returning."""
         if not self.is_voter() and any(one.key.startswith(VOTERS_ONLY_PREFIX) for one in changes):
-            # The voter would refuse it together with the commits that share its request.
+            # The voter would reject this along with the commits batched with it.
             raise voter_required()
         revision = await self._store.commit(expected, changes, within=within)
         if revision is not None:
@@ -147,7 +150,7 @@ class Collections:
         *,
         within: float = WITHIN,
     ) -> T | None:
-        """Replace a record by what *change* makes of it, atomically; None is no record.
+        """Atomically replace a record with ``change(old)``; None stands for no record.
 
         *change* is called again after a conflict, and may raise to refuse. Raises StateError.
         """
@@ -162,22 +165,22 @@ class Collections:
             if await self.commit([collection.expect(key, revision)], [write], within=left):
                 return new
         raise StateAwayError(
-            f"cannot change the record {key} of the cluster's {collection.name}",
-            why="other nodes keep changing it",
+            f"cannot update record {key} in the cluster's {collection.name}",
+            why="too many concurrent updates from other nodes",
         )
 
     def publish(
         self, collection: Collection[T], key: str, change: Callable[[T | None], T | None]
     ) -> None:
-        """:meth:`update` in the background, retried until there is a quorum.
+        """Update a record in the background, retrying until there is a quorum.
 
-        A later call for the same key replaces a pending one. Pending ones end with the process, so
-        publish only what can be derived again in a :meth:`subscribe_reload` callback.
+        A later call for the same key replaces a pending one. Pending updates are lost on exit, so
+        publish only what a :meth:`subscribe_reload` callback can derive again.
         """
         self._publications[collection.prefix + key] = partial(self.update, collection, key, change)
         self._publish_wanted.set()
 
-    # --- Life --------------------------------------------------------------------------------------
+    # --- Lifecycle---------------------------------------------------------------------------------
 
     async def open(self) -> None:
         self._values = await trio.to_thread.run_sync(self._copy.load)
@@ -196,7 +199,7 @@ class Collections:
                 await trio.to_thread.run_sync(self._copy.close)
 
     def reload(self) -> None:
-        """The store leads to another state from now on, whose revisions may be lower."""
+        """List all records again after the store switched to a state with other revisions."""
         self._position = None
         self._ahead.clear()
         self._following.cancel()
@@ -218,7 +221,7 @@ class Collections:
         except StateCompactedError:
             self._position = None
         except StateError as exc:
-            logger.debug("the copy of the shared state is not updated: %s", exc)
+            logger.debug("cannot update the cluster state replica: %s", exc)
             await trio.sleep(RETRY_SECONDS)
 
     async def _list(self) -> None:
@@ -267,9 +270,7 @@ class Collections:
             try:
                 records[name] = collection.decode(value)
             except ValueError as exc:
-                logger.warning(
-                    "ignoring the unreadable record %s of the shared state: %s", key, exc
-                )
+                logger.warning("ignoring unreadable record %s in the cluster state: %s", key, exc)
 
     async def _save_always(self) -> None:
         while True:
@@ -289,10 +290,11 @@ class Collections:
                 changes = {key: self._values.get(key) for key in keys}
                 await trio.to_thread.run_sync(self._copy.save, changes)
         except OSError as exc:
-            # With the next change. A full disk must not stop the node from following the state.
+            # Retry with the next change. A full disk must not stop the node from watching the
+            # state.
             self._save_all = True
             if str(exc) != self._save_failure:
-                logger.warning("cannot save the copy of the shared state: %s", exc)
+                logger.warning("cannot save the cluster state replica: %s", exc)
             self._save_failure = str(exc)
         else:
             self._save_failure = ""
@@ -315,7 +317,7 @@ class Collections:
             except StateInvalidError as exc:
                 logger.warning("cannot publish %s: %s", key, exc)
             except StateError as exc:
-                logger.debug("%s is not published yet: %s", key, exc)
+                logger.debug("cannot publish %s, will retry: %s", key, exc)
                 pending.insert(0, key)
                 await trio.sleep(RETRY_SECONDS)
                 continue
@@ -326,8 +328,8 @@ class Collections:
 
 
 def _notify(subscriber: Callable[[], None]) -> None:
-    """A subscriber's bug must not stop the copy, which all others depend on."""
+    """Call a subscriber, logging its exceptions so that they cannot stop replication."""
     try:
         subscriber()
     except Exception:
-        logger.exception("cannot handle a change of the shared state")
+        logger.exception("a cluster state subscriber failed")

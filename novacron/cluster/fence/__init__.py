@@ -1,6 +1,6 @@
-"""Who owns what only one node may run, and when another may take it.
+"""Leases and fencing for resources that only one node may run.
 
-A node raises a counter of its own in the shared state. Whoever wants what it owns times the standstill of that
-counter on its own clock, so no two clocks are ever compared; and the node, which counts from before it has
-asked, has stopped by then.
+Each node increments its own heartbeat counter in the cluster state. An observer times how long that
+counter stays unchanged on its own clock, so clocks are never compared. The owner counts its lease
+from before it sent the heartbeat, so it has stopped before anyone takes over.
 """

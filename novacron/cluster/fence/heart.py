@@ -1,4 +1,4 @@
-"""This node's heartbeats, and what it sees of the others'."""
+"""Sends this node's heartbeats and detects failed nodes from theirs."""
 
 from __future__ import annotations
 
@@ -13,22 +13,23 @@ from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStor
 logger = logging.getLogger("novacron.fence")
 
 BEATS: Final = "beat/"
-"""Before the id of each node: its counter, and behind a space the seconds that this is good for, where they are
-not :data:`TERM`; or :data:`FENCED`."""
+"""Followed by the node id. The value is :data:`FENCED`, or the counter and, if not the default, a
+space and the lease in seconds."""
 FENCED: Final = b"fenced"
 LOOK_EVERY: Final = 1.0
 
 
 def boot_time() -> float:
-    """Runs on while the machine sleeps, and is never set."""
+    """Return the seconds since boot, from a monotonic clock that includes suspend."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Heart:
-    """
+    """Renews this node's lease by incrementing its counter in the cluster state.
+
     Args:
-      fenced: Called when others have taken over, before this node has a term again: what they may own by
-        now must have stopped when it returns.
+      fenced: Called when this node finds itself fenced, before it gets a new lease. Must stop
+        everything that other nodes may have taken over.
     """
 
     def __init__(
@@ -46,21 +47,21 @@ class Heart:
         self._count = 0
         self._last: Revision | None = None
         self._inherited = TERM
-        """The term that an earlier run has left to the watchdog. Others have to wait as long, until that has a
-        new deadline: this node may be cut off between its heartbeat and telling it."""
+        """The lease that a previous run left with the watchdog. It is advertised until the watchdog
+        has a new deadline, since the node may fail between a heartbeat and that update."""
 
     def watchdog_told(self) -> None:
-        """All that this node owns stops at the end of :attr:`term`."""
+        """Record that the watchdog now enforces the current :attr:`lease`."""
         self._inherited = TERM
 
     async def beat(self, term: float = TERM) -> None:
-        """Raise the counter once, for *term* seconds. Raises StateError: it is not known whether it was."""
+        """Send one heartbeat to renew the lease; on StateError the outcome is unknown."""
         if await self._raise(term):
             return
-        # Another has changed it; or it is of before a restart, or of a heartbeat without an answer.
+        # The key was changed by another node, a previous run or an unacknowledged heartbeat.
         entry = await self._store.get(self._key, within=EVERY)
         if entry is not None and entry.value == FENCED:
-            logger.warning("other nodes have taken over what this one owned")
+            logger.warning("this node was fenced; other nodes may have taken over its VMs")
             self.term.end()
             self._fenced()
         self._last = None if entry is None else entry.revision
@@ -82,7 +83,7 @@ class Heart:
 
 
 class Lookout:
-    """Knows which nodes have stopped, by their counters.
+    """Detects failed nodes from their heartbeat counters.
 
     Args:
       removed: Ids of the nodes that were removed from the cluster.
@@ -103,7 +104,7 @@ class Lookout:
         self._beats: dict[str, Entry] = {}
 
     async def look(self) -> None:
-        """Raises StateError: nothing was seen."""
+        """Read all nodes' heartbeats from the cluster state. Raises StateError."""
         listing = await self._store.list(BEATS, within=EVERY)
         now = self._now()
         self._beats = {entry.key: entry for entry in listing.entries}
@@ -112,23 +113,23 @@ class Lookout:
             self._seen[key].saw(now, entry.revision)
 
     def pause(self) -> float:
-        """Seconds until the next look: less than usual where a node would be lost before that."""
+        """Return the seconds until the next poll, shortened if a lease expires before then."""
         now = self._now()
         due = (seen.due(_term(self._beats[key].value)) - now for key, seen in self._seen.items())
         return min([LOOK_EVERY, *(seconds for seconds in due if seconds > 0)])
 
     def lost(self) -> frozenset[str]:
-        """Ids of the nodes that can be fenced without a person's word."""
-        # Those before were lost one after the other, and count no more.
+        """Return the ids of the nodes that may be fenced without an operator's confirmation."""
+        # Nodes fenced earlier failed separately and no longer count.
         fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
-        # Nor does a removed one once its lease is over, or it would make the next loss look like two.
+        # Nor does a removed node with an expired lease, or the next failure would look like two.
         fenced |= self._silent() & {BEATS + node for node in self._removed()}
         nodes = (self._beats.keys() | {self._key}) - fenced
         found = lost(self._silent() & nodes, self._quiet() & nodes, nodes) | fenced
         return frozenset(key.removeprefix(BEATS) for key in found)
 
     def doubtful(self) -> frozenset[str]:
-        """Ids of those that have fallen silent with too many others: a person has to say what it is."""
+        """Return the ids of expired nodes that need an operator because too many failed at once."""
         silent = frozenset(key.removeprefix(BEATS) for key in self._silent())
         return silent - self.lost()
 
@@ -138,7 +139,7 @@ class Lookout:
         return {k for k, seen in self._seen.items() if seen.may_take(now, _term(beats[k].value))}
 
     def _quiet(self) -> set[str]:
-        """But for those that have said so."""
+        """Return the keys of nodes that missed a heartbeat without announcing a longer lease."""
         now = self._now()
         return {
             key
@@ -147,11 +148,12 @@ class Lookout:
         }
 
     async def fence(self, node: str, *, sure: bool = False) -> Revision | None:
-        """Keep *node*, which is :meth:`lost`, from renewing its term; the revision that says so, for
-        :meth:`~novacron.cluster.fence.owners.Owners.take`. None: it lives.
+        """Fence a failed node so that it cannot renew its lease; return None if it is alive.
+
+        Otherwise returns the fence's revision, for :meth:`.Owners.take_over`.
 
         Args:
-          sure: Whether a person has said that it is off: then it may be :meth:`doubtful` too.
+          confirmed: An operator confirmed that it is off, so :meth:`unconfirmed_nodes` qualify too.
         """
         key = BEATS + node
         entry = self._beats.get(key)
@@ -160,13 +162,13 @@ class Lookout:
         if entry.value == FENCED:
             return entry.revision
         await self._store.commit([Expect(key, entry.revision)], [Put(key, FENCED)])
-        # All come to this in the same second, and anybody's fence will do.
+        # All nodes get here at about the same time, and any node's fence will do.
         await self.look()
         entry = self._beats.get(key)
         return entry.revision if entry is not None and entry.value == FENCED else None
 
 
 def _term(value: bytes) -> float:
-    """Seconds for which the heartbeat *value* is valid."""
+    """Return the lease duration encoded in a heartbeat *value*."""
     _, space, seconds = value.partition(b" ")
     return float(seconds) if space else TERM

@@ -1,7 +1,7 @@
-"""Which node owns a thing that only one may run, such as a virtual machine.
+"""Ownership of resources that only one node may run, such as VMs.
 
-The revision of the change by which a node became the owner is its token. Whatever acts for the owner carries
-it, and who has seen a greater one refuses: tokens of a thing only grow.
+The revision at which a node became the owner is its fencing token. Tokens only increase, so an
+action that carries an older token is rejected.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from novacron.cluster.state.store import Delete, Expect, Put, Revision, StateSto
 from novacron.record import Record
 
 NOBODY = ""
-"""Who owns what any node may have that can run it."""
+"""The owner of a resource that any capable node may take."""
 
 
 class Owner(Record):
     node: str
-    """Its id, or :data:`NOBODY`."""
+    """The node id, or :data:`UNOWNED`."""
     token: Revision
 
 
 class Owners:
-    """Owners of the things under one *prefix* of keys, for the node *node*."""
+    """The owners of the resources under a key *prefix*, as managed by *node*."""
 
     def __init__(self, store: StateStore, node: str, prefix: str) -> None:
         self._store = store
@@ -35,7 +35,7 @@ class Owners:
         return None if entry is None else Owner(entry.value.decode(), entry.revision)
 
     async def all(self) -> dict[str, Owner]:
-        """By thing."""
+        """Return the owners of all resources, by resource."""
         listing = await self._store.list(self._prefix)
         return {
             entry.key.removeprefix(self._prefix): Owner(entry.value.decode(), entry.revision)
@@ -45,31 +45,31 @@ class Owners:
     async def claim(
         self, thing: str, *also: Put, only_if: Sequence[Expect] = ()
     ) -> Revision | None:
-        """Own *thing*, which is on no record, and make the changes *also* with it; the token. None: it is on
-        record."""
+        """Claim a new *resource*, committing *also*; return the token, or None on a conflict."""
         return await self._own(thing, [Expect(self._key(thing), None), *only_if], self._node, also)
 
     async def hand_over(self, thing: str, token: Revision, to: str) -> Revision | None:
-        """Have the node *to* own *thing*; its token. None: *token* is of the past."""
+        """Transfer ownership to node *to*; return the new token, or None if *token* is stale."""
         return await self._own(thing, [Expect(self._key(thing), token)], to)
 
     async def release(self, thing: str, token: Revision, *also: Delete) -> bool:
-        """Have it on record no more; False: *token* is of the past."""
+        """Delete the ownership record; return False if *token* is stale."""
         key = self._key(thing)
         return await self._store.commit([Expect(key, token)], [Delete(key), *also]) is not None
 
     async def note(self, thing: str, token: Revision, *changes: Put) -> bool:
-        """Make *changes* as its owner; False: *token* is of the past."""
+        """Commit *changes* only while *token* is current; return False if it is stale."""
         return await self._store.commit([Expect(self._key(thing), token)], changes) is not None
 
     async def take(
         self, thing: str, owner: Owner, fence: Revision | None = None, *also: Put
     ) -> Revision | None:
-        """Own what the lost node *owner* did, or :data:`NOBODY`; the token. None: that node is back, or somebody
-        was faster.
+        """Take over an unowned or fenced node's resource and return the new token.
+
+        Returns None if the owner has returned or another node was first.
 
         Args:
-          fence: What :meth:`~novacron.cluster.fence.heart.Lookout.fence` gave for it; a lost node has one.
+          fence: The revision from :meth:`.FailureDetector.fence`; required unless it is unowned.
         """
         expected = [Expect(self._key(thing), owner.token)]
         if owner.node != NOBODY:
