@@ -1,4 +1,4 @@
-"""``novacron join``: what the machine that joins does, before its node runs."""
+"""``novacron join``: obtains a certificate from the cluster CA before the node starts."""
 
 from __future__ import annotations
 
@@ -37,30 +37,30 @@ from novacron.security.storage import make_directories, read_file, write_file
 from novacron.units import NodeId
 
 CLOCKS_APART: Final = 60.0
-"""Seconds two clocks may differ before the operator is told."""
+"""A larger skew is reported to the operator."""
 
 
 class Outcome(Record):
-    """A join that has happened."""
+    """The result of a successful join."""
 
     node_id: str
     authority: str
-    """Hash of the authority's key."""
+    """Hash of the CA's public key."""
     serial: str
     not_after: float
     """Seconds since the epoch."""
     names: tuple[str, ...]
     left_out: tuple[str, ...]
     peer: str
-    """``host:port`` of the peer listener of the authority's node; empty where it did not say."""
+    """The CA node's peer address (``host:port``), or empty if it sent none."""
     set_aside: bool
-    """Whether an authority of this node's own lies in ``quarantine/`` now."""
+    """Whether this node's own CA was moved to ``quarantine/``."""
     clocks_apart: float | None
-    """Seconds by which the other clock is ahead of this one's, where that is worth a word."""
+    """Seconds by which the CA node's clock is ahead; None if the skew is small."""
     node_name: str = ""
-    """The name that the token was bound to, for ``system.name``; empty for none."""
+    """The name bound to the token, for ``system.name``; may be empty."""
     notes: tuple[str, ...] = ()
-    """Sentences for the operator, about an earlier node with this host's name or address."""
+    """Notes for the operator about a previous node with this host's name or address."""
 
 
 def join_first(
@@ -73,7 +73,7 @@ def join_first(
     names: Sequence[str] = (),
     force: bool = False,
 ) -> Outcome:
-    """:func:`join` at the first of *addresses* where the authority answers; else the first failure."""
+    """Join through the first reachable CA node in *addresses*, or raise the first failure."""
     failures: list[NovaCronError] = []
     for address in addresses:
         try:
@@ -102,30 +102,28 @@ def join(
     force: bool = False,
     now: Callable[[], float] = time.time,
 ) -> Outcome:
-    """Have the authority at *address* issue this node's certificate. Blocks.
+    """Join a cluster by having the CA node at *address* issue this node's certificate. Blocks.
 
-    Cut short anywhere, the same command goes on where it was: until the answer is on disk the same
-    key asks again, and from then on what is left is done by the next command or boot.
+    An interrupted join can be repeated: it reuses the key until the response is saved, after which
+    the next command or boot completes it.
 
     Args:
-      names: Host names and addresses beyond those that the configuration tells.
-      force: Also where this node's own authority has issued certificates to others, or it has
-        joined another authority before.
+      names: Host names and addresses to certify besides the configured ones.
+      force: Join even if this node's CA has issued certificates, or it has joined another CA.
 
     Raises:
-      LivedNodeError: *force* is needed, or the node's certificates come from outside.
-      RequestRefusedError: *names* are too many, or none of a host.
-      DataDirectoryBusyError: the node runs.
-      CertificateError, StorageFailedError: of what is on this machine.
-      See also :func:`novacron.cluster.authority_client.ask`.
+      NodeInitializedError: *force* is required, or the node uses an external certificate.
+      RequestRefusedError: *names* are invalid or too many.
+      DataDirectoryBusyError: the node is running.
+      CertificateError, StorageFailedError: local files are unusable.
+      See also :func:`novacron.cluster.authority_client.request_join`.
     """
     security = settings.security
     if security.certificate or security.ca_certificate or security.private_key:
         raise LivedNodeError(
-            "this node does not join an authority",
-            why="its certificate comes from outside, as configured",
-            remedy="remove security.certificate, private_key and ca_certificate to have a node's "
-            "authority issue it",
+            "cannot join a cluster CA",
+            why="this node is configured with an external certificate",
+            remedy="remove security.certificate, private_key and ca_certificate to use the cluster CA",
             key="security.certificate",
         )
     with prepared(directory, "novacron join"):
@@ -169,7 +167,7 @@ def join(
 
 
 def earlier_outcome(directory: DataDirectory, token: JoinTokenText, now: float) -> Outcome | None:
-    """The outcome of an earlier join with *token*, if its certificate is still valid."""
+    """Return the result of a previous join with *token*, if its certificate is still valid."""
     joined = read_joined(directory)
     if joined is None or (joined.token, joined.authority) != (token.id, token.authority):
         return None
@@ -197,7 +195,7 @@ def earlier_outcome(directory: DataDirectory, token: JoinTokenText, now: float) 
 
 @contextlib.contextmanager
 def prepared(directory: DataDirectory, command: str) -> Iterator[None]:
-    """Keep a node from starting while *command* works, and create the directories that it needs."""
+    """Lock the data directory for *command* and create its subdirectories."""
     lock = DataDirectoryLock(directory, command)
     try:
         make_directories(directory)
@@ -210,8 +208,7 @@ def prepared(directory: DataDirectory, command: str) -> Iterator[None]:
 def _check_left(
     directory: DataDirectory, authority: str, presented: Sequence[Any], force: bool, now: float
 ) -> None:
-    """Refuse to leave a cluster for another. That of an authority which this node's own has certified
-    as its successor is the same: it comes back to it."""
+    """Refuse to switch clusters without *force*; a successor CA counts as the same cluster."""
     joined = read_joined(directory)
     if force or joined is None or joined.authority == authority:
         return
@@ -226,9 +223,9 @@ def _check_left(
         ):
             return
     raise LivedNodeError(
-        "this node has joined already",
-        why=f"it is of the authority {joined.authority[:16]}…, and the token is of {authority[:16]}…",
-        remedy="add --force to leave that cluster; its nodes will not know this one any more",
+        "this node has already joined a cluster",
+        why=f"its CA is {joined.authority[:16]}…, but the token is for {authority[:16]}…",
+        remedy="add --force to leave the current cluster, whose nodes will no longer recognise this node",
     )
 
 
@@ -239,27 +236,25 @@ def _check_no_dependents(directory: DataDirectory, authority: str, force: bool, 
     others = {entry.node_id for entry in entries if entry.live(now)}
     with contextlib.suppress(ValueError):
         others.discard(decode_identity(read_file(directory.identity) or b""))
-    # The first node rejoins its own cluster, in which voters have the key too.
+    # The first node may rejoin its own cluster if voters also hold the CA key.
     holders = others & key_holders(entries, now)
     if any(entry.node_id in holders and entry.authority == authority for entry in entries):
         return
     if others and not force:
         raise LivedNodeError(
-            "this node holds an authority that others live by",
-            why=f"it has issued certificates to {len(others)} nodes, which nobody could renew or "
-            "revoke any more",
-            remedy="have the other machines join this one instead; or add --force, which sets the "
-            "authority aside in quarantine/",
+            "this node holds a CA that other nodes depend on",
+            why=f"it has issued certificates to {len(others)} nodes, which could no longer be renewed or revoked",
+            remedy="join the other hosts to this node instead, or add --force to move the CA to quarantine/",
         )
 
 
 def identity(directory: DataDirectory, configured: str | None, now: float) -> str:
-    """The node's id: the one it has, the *configured* one, or a new one, as at a first boot.
+    """Return the stored node id, first saving the *configured* or a new one if there is none.
 
     Raises:
-      LivedNodeError: it has another id than the *configured* one.
-      CertificateError: the one it has is damaged.
-      StorageFailedError: the disk refuses.
+      NodeInitializedError: the stored id differs from the *configured* one.
+      CertificateError: the identity file is corrupt.
+      StorageFailedError: the file cannot be read or written.
     """
     path = directory.identity
     if (data := read_file(path)) is None:
@@ -278,8 +273,8 @@ def identity(directory: DataDirectory, configured: str | None, now: float) -> st
     if configured is not None and configured != stored:
         raise LivedNodeError(
             f"this data directory belongs to node {stored}",
-            why=f"the configuration asks for node {configured}",
-            remedy="remove system.node_id, or name an empty data directory",
+            why=f"the configuration specifies node {configured}",
+            remedy="remove system.node_id, or use an empty data directory",
             key="system.node_id",
         )
     return stored
@@ -290,18 +285,17 @@ def _askable(names: Sequence[str]) -> tuple[str, ...]:
     bad = next((name for name in every if not is_usable(name)), None)
     if bad is not None or len(every) > MOST_NAMES:
         raise RequestRefusedError(
-            "this node does not ask for a certificate",
-            why=f"{bad[:80]!r} is no host name, nor an address"
+            "cannot request a certificate",
+            why=f"{bad[:80]!r} is not a valid host name or address"
             if bad is not None
-            else f"it would be for {len(every)} names, and {MOST_NAMES} are the most",
-            remedy="correct --names; the certificate needs names for the REST interface alone",
+            else f"{len(every)} names exceed the limit of {MOST_NAMES}",
+            remedy="correct --names; only the REST API needs names in the certificate",
         )
     return every
 
 
 def _asked(directory: DataDirectory, node_id: str, token: JoinTokenText) -> Asked:
-    """The key to ask with: that of an attempt that was cut short, or a new one, which is on disk
-    before anybody hears of it."""
+    """Save the join request's key before use, reusing that of an interrupted attempt."""
     found = join_journal.read_asked(directory)
     if found is not None and (found.node_id, found.authority) == (node_id, token.authority):
         key = found.key
@@ -321,7 +315,7 @@ def _granted(
     names: tuple[str, ...],
     now: float,
 ) -> Granted:
-    """The authority's answer, after every part of it was checked against the token and the key."""
+    """Verify the join response against the token and the key, and return the grant."""
     where = join_address(*address)
     try:
         certificate, offered = str(answer["certificate"]), str(answer["authority"])
@@ -329,28 +323,30 @@ def _granted(
         left_out = tuple(str(name) for name in answer["left_out"])
     except (KeyError, TypeError) as exc:
         raise JoinAnswerError(
-            f"cannot understand the answer of {where}",
-            why="a part of it is missing",
+            f"invalid join response from {where}",
+            why="a required field is missing",
             remedy="check that both nodes run the same version",
         ) from exc
-    bundle = trust_bundle.read(offered.encode(), f"the list of authorities of {where}")
+    bundle = trust_bundle.read(offered.encode(), f"the CA bundle from {where}")
     if bundle is not None:
-        # As every node takes it: by the word of the authority that is trusted, here for its token.
+        # Verify the bundle as any node would, trusting the CA that the token pins.
         bundle = trust_bundle.check(bundle.block(), [authority], now)
         offered = bundle.pem().decode()
     roots = [
         root
-        for root in inspection.load_certificates(offered.encode(), f"the authority of {where}")
+        for root in inspection.load_certificates(
+            offered.encode(), f"the CA certificate from {where}"
+        )
         if bundle is not None or inspection.key_hash(root.public_key()) == asked.authority
     ] or [authority]
-    issued = f"the certificate that {where} has issued"
+    issued = f"the certificate issued by {where}"
     check_granted(certificate.encode(), asked.key.encode(), roots, asked.node_id, issued, now)
     if revocations:
         check_list(revocations.encode(), roots)
     pem = offered if bundle is not None else b"".join(map(inspection.as_pem, roots)).decode()
     peer = str(answer.get("peer") or "")
     if peer.startswith(":"):
-        # A node that listens on every address says only its port; the host is the one just reached.
+        # A node on a wildcard address sends only its port; use the host just contacted.
         peer = join_address(address[0], None) + peer
     node_name = str(answer.get("node_name") or "")
     return Granted(

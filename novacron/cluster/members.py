@@ -1,8 +1,8 @@
-"""The collection ``members``: each node's name and address, and which nodes were removed.
+"""The ``members`` collection: each node's name and address, and which nodes were removed.
 
-The network layer (:mod:`novacron.network.members`) knows the same by gossip, also without a quorum. Each
-side feeds the other, and both prefer the later start of a node, so they converge in any order. To list
-the nodes, ask the network: it also knows those whose records are not published yet.
+The network layer (:mod:`novacron.network.members`) learns the same by gossip, even without a
+quorum. Each feeds the other and both prefer a node's later incarnation (start time), so they
+converge in any order. To list nodes, use the network layer: it also knows unpublished ones.
 """
 
 from __future__ import annotations
@@ -37,18 +37,21 @@ MEMBERS: Final = Collection("members", MemberRecord)
 
 
 class ConfirmedRemoval(SharedRecord):
-    """An operator removed the node on a voter. Any node can claim a removal in :data:`MEMBERS`; if that
-    freed a vote at once, a spare node could take the place of a voter that merely restarts."""
+    """A node removal that an operator confirmed on a voter.
+
+    Any node can claim a removal in :data:`MEMBERS`. If that freed the vote at once, a spare node
+    could displace a voter that is merely restarting.
+    """
 
     since: int
-    """The start of the node that was removed; a later one is not meant."""
+    """The incarnation that was removed; later ones are unaffected."""
 
 
 CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, voters_only=True)
 
 
 def record_of(member: Member, *, removed: bool = False, by_operator: bool = False) -> MemberRecord:
-    # A node that listens on every address knows only its port; a voter fills in the host that it sees.
+    # A node on a wildcard address knows only its port; a voter fills in the host that it sees.
     address = "" if member.address.startswith(":") else member.address
     return MemberRecord(
         name=member.name,
@@ -60,7 +63,7 @@ def record_of(member: Member, *, removed: bool = False, by_operator: bool = Fals
 
 
 def merged(local: MemberRecord, stored: MemberRecord | None) -> MemberRecord:
-    """The later start wins. For the same start, empty fields are filled in and a removal wins."""
+    """Merge two member records: the later incarnation wins, and on a tie a removal wins."""
     if stored is None:
         return local
     if local.since != stored.since:
@@ -78,7 +81,7 @@ def merged(local: MemberRecord, stored: MemberRecord | None) -> MemberRecord:
 
 
 class MemberSync:
-    """Keeps the collection and the network's members equal."""
+    """Keeps the ``members`` collection and the gossiped member list in sync."""
 
     def __init__(self, network: Network, collections: Collections) -> None:
         self._network = network
@@ -97,7 +100,7 @@ class MemberSync:
             await self._network.members.wait_changed(version)
 
     def confirm_removal(self, node_id: str) -> None:
-        """An operator has removed that node here. This has no effect on a node that is no voter."""
+        """Publish an operator's removal of a node. Does nothing on a non-voter."""
         member = self._network.members.removed.get(node_id)
         if member is not None and self._collections.is_voter():
             record = ConfirmedRemoval(since=member.since)
@@ -117,10 +120,11 @@ class MemberSync:
             member = Member(node_id, record.name, record.address, record.since)
             members.learn(member, removed=record.removed, by_operator=record.by_operator)
         elif record.removed and record.since >= members.own.since:
-            logger.warning("this node was removed from the cluster while it ran, and rejoins")
+            logger.warning("this node was removed from the cluster while running; rejoining")
             members.supersede(record.since)
         elif record.since > members.own.since and not self._has_superseded:
-            # The clock was set back. Only once: two nodes under one id would outbid each other for ever.
+            # The clock was set back. Only once: two nodes with one id would outbid each other
+            # forever.
             self._has_superseded = True
             members.supersede(record.since)
 
@@ -134,7 +138,7 @@ class MemberSync:
             by_operator = node_id in members.removed_by_operator
             known[node_id] = record_of(member, removed=True, by_operator=by_operator)
         if self._collections.is_voter():
-            # For nodes that are down, or of a release without this collection.
+            # Covers nodes that are down or run a release without this collection.
             known |= {member.node_id: record_of(member) for member in others if member.since}
         records = self._collections.view(MEMBERS)
         for node_id, local in known.items():

@@ -1,14 +1,14 @@
-"""The messages about trust that peers exchange on their session, as msgpack maps.
+"""The trust messages that peers exchange, as msgpack maps.
 
-``trust.state``      what each of the two knows; asked when a session begins and when that has changed
-``trust.crl``        the list of revoked certificates, as PEM; empty where there is none
-``trust.authority``  the authority's certificate, as PEM
-``trust.sign``       a request for a new certificate, which a peer may pass on to the authority's node
-``trust.roots``      the trust bundle; empty where there is none
-``trust.report``     that a node has taken that bundle, which a peer may pass on as well
-``trust.holder``     which CA keys a node has, and whether it would give them to the asker
+``trust.state``      the sender's CRL and bundle numbers; sent on connecting and on change
+``trust.crl``        the CRL as PEM; empty if there is none
+``trust.authority``  the CA certificate as PEM
+``trust.sign``       a certificate renewal request, which a peer may forward to a CA key holder
+``trust.roots``      the trust bundle; empty if there is none
+``trust.report``     confirms that a node installed a bundle; may be forwarded too
+``trust.holder``     which CA keys a node holds, and whether it would send them to the requester
 ``trust.key``        the CA keys, for a voter
-``trust.issued``     ledger entries of a first node that does not vote, for a voter to publish
+``trust.issued``     ledger entries of a non-voting first node, for a voter to publish
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ KEY: Final = "trust.key"
 ISSUED: Final = "trust.issued"
 
 _PROOF: Final = b"novacron: renew my certificate with this request\0"
-"""Before what is signed, so that the signature means nothing else anywhere."""
+"""Domain separation prefix for the signature."""
 _REPORTED: Final = b"novacron: I trust the authorities of the list with this number\0"
 
 
@@ -41,24 +41,25 @@ Signature = bytes
 
 class State(Record):
     number: int
-    """Number of the list of revoked certificates; 0 for none."""
+    """The CRL number; 0 if there is none."""
     issues: bool
-    """Whether this node holds the authority's key."""
+    """Whether the node holds the CA key."""
     authority_ends: int
-    """When the authority's certificate ends, in seconds since the epoch: the later is the newer."""
+    """Expiry of the CA certificate in Unix time; later means newer."""
     roots: int
-    """Number of the bundle that lists which authorities are trusted; 0 for none."""
+    """The trust bundle number; 0 if there is none."""
     issuer: str
-    """Hash of the key that has issued the node's present certificate."""
+    """Hash of the CA key that issued the node's current certificate."""
 
 
 class Sign(Record):
     request: bytes
     """PEM."""
     certificate: bytes
-    """DER; the asker's present one."""
+    """The requester's current certificate (DER)."""
     proof: Signature
-    """Its key's signature (ECDSA, SHA-256) of the request: so it does not matter who passes it on."""
+    """Signature of the request by that certificate's key (ECDSA, SHA-256), so any peer may forward
+    it."""
     passed_on: bool
 
     def signed_text(self) -> bytes:
@@ -67,16 +68,16 @@ class Sign(Record):
 
 class Signed(Record):
     certificate: bytes
-    """PEM; behind it the handover, where the authority's key was replaced lately."""
+    """PEM, followed by the handover certificate after a recent CA rotation."""
     left_out: list[str]
 
 
 class Report(Record):
     number: int
     certificate: bytes
-    """DER; the node's present one."""
+    """The node's current certificate (DER)."""
     proof: Signature
-    """Its key's signature (ECDSA, SHA-256) of the number."""
+    """Signature of the number by that certificate's key (ECDSA, SHA-256)."""
     passed_on: bool
 
     def signed_text(self) -> bytes:
@@ -87,9 +88,9 @@ class Holder(Record):
     keys: list[str]
     """Hashes of the CA keys that the node has."""
     in_hsm: bool
-    """Whether a hardware module protects them, so that they are not copied."""
+    """Whether an HSM protects the keys, so that they are not copied."""
     would_release: bool
-    """Whether it would give them to the asker now."""
+    """Whether the node would send them to the requester now."""
 
 
 class Keys(Record):
@@ -130,13 +131,13 @@ def pack(message: Record) -> bytes:
 
 
 def unpack(kind: type[M], body: bytes) -> M:
-    """The message in *body*; fields of a newer release are ignored. Raises TrustMessageError."""
-    what = "a peer sent a bad message about trust"
+    """Decode and validate a trust message, ignoring unknown fields. Raises TrustMessageError."""
+    what = "a peer sent an invalid trust message"
     try:
         value = decode_payload(body)
     except ViolationError as exc:
         raise TrustMessageError(what, why=str(exc)) from exc
     for name, annotation in kind.__annotations__.items():
         if type(value) is not dict or not _FITS[annotation](value.get(name)):
-            raise TrustMessageError(what, why=f"its field {name} is missing or wrong")
+            raise TrustMessageError(what, why=f"field {name} is missing or invalid")
     return kind._read(value)

@@ -1,4 +1,4 @@
-"""Making a node of its own of a copied data directory."""
+"""Turns a cloned data directory into an independent node."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ from novacron.units import NodeId
 
 class Separated(Record):
     before: str
-    """The id that stays the original's."""
+    """The old id, which the original node keeps."""
     node_id: str
     had_joined: bool
-    """Whether the original is of another node's authority, which this one has to join anew."""
+    """Whether the original had joined a cluster, which the clone must join again."""
     outside: bool
-    """Whether its certificate comes from outside, and has to be issued for the new id."""
+    """Whether the certificate is external and must be reissued for the new id."""
     set_aside: tuple[str, ...]
 
 
 def separate(
     directory: DataDirectory, settings: Settings, *, now: Callable[[], float] = time.time
 ) -> Separated:
-    """Give the node of *directory* an id of its own, and set aside what is the original's alone: its
-    certificates, its name and address in the cluster, and the transfers that it goes on with. Blocks.
+    """Give a cloned node a new id and quarantine the files that belong to the original. Blocks.
 
-    Cut short anywhere, the node does not boot, or boots as it was; the same again finishes it.
+    Those are its certificates, cluster settings and resumable transfers. If interrupted, the node
+    boots unchanged or not at all, and repeating the command completes it.
 
     Raises:
-      DataDirectoryBusyError: the node runs.
-      LivedNodeError: the configuration holds on to the present id.
-      CertificateError: the present one is damaged.
-      DatabaseError, StorageFailedError: the disk refuses.
+      DataDirectoryBusyError: the node is running.
+      NodeInitializedError: the configuration pins the current id.
+      CertificateError: the identity file is corrupt.
+      DatabaseError, StorageFailedError: a write failed.
     """
     configured = settings.system.node_id
     lock = DataDirectoryLock(directory, "novacron identity new")
@@ -50,9 +50,9 @@ def separate(
         before = identity(directory, None, now())
         if configured == before:
             raise LivedNodeError(
-                "this node keeps its id",
-                why=f"the configuration asks for node {configured}",
-                remedy="remove system.node_id, or set it to the id that this node is to have",
+                "cannot change the node id",
+                why=f"the configuration specifies node {configured}",
+                remedy="remove system.node_id, or set it to the new id",
                 key="system.node_id",
             )
         node_id = NodeId(configured or new_node_id())

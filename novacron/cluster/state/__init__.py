@@ -1,6 +1,5 @@
-"""The shared state of a cluster (ASS): decisions that all nodes see alike.
+"""The cluster state (ASS): a consistent key-value store shared by all nodes.
 
-A cluster of one keeps it in a SQLite file of its own. Where more nodes are there, etcd keeps it on some of
-them, the voters, and the others ask one of those over their sessions. What a node says of itself needs no
-decision, and goes by gossip.
+A single node stores it in a SQLite file. In a larger cluster etcd runs on some nodes, the voters,
+and the others access it through a voter. A node's own status needs no consensus and is gossiped.
 """

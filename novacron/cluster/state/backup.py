@@ -1,9 +1,9 @@
-"""Backs up the cluster's records, and puts back those that are missing.
+"""Backs up the cluster's records and restores those that are missing.
 
-A restore replaces no record: each describes a VM, node or token as it is now, and an older one could start a
-VM twice or undo a revocation. Heartbeats and the owners of VMs are not in a backup at all.
+A restore never overwrites a record, since an older one could start a VM twice or undo a revocation.
+Heartbeats and VM ownership are not backed up.
 
-Files travel in parts, so that the API's size limits do not apply to them.
+Files are transferred in chunks, to stay within the API's size limits.
 """
 
 from __future__ import annotations
@@ -47,13 +47,14 @@ if TYPE_CHECKING:
 
 PART_BYTES: Final = 512 * 1024
 MOST_TRANSFERS: Final = 2
-"""Files that are held in memory for each direction; a further one displaces the oldest."""
+"""Files held in memory per direction; a new one evicts the oldest."""
 BATCH_RECORDS: Final = 50
 ATTEMPTS: Final = 10
 _API_TOKENS: Final = f"{VOTERS_ONLY_PREFIX}api-tokens/"
 _VMS: Final = f"{PREFIX}vms/"
 _GRANT_NOTHING: Final = (f"{VOTERS_ONLY_PREFIX}certificates/", f"{VOTERS_ONLY_PREFIX}revocations/")
-"""The other collections of the voters hold tokens, of which a missing one may have been revoked or used."""
+"""The other voter-only collections hold tokens, and a missing token may have been revoked or used.
+"""
 
 
 class Backups:
@@ -65,12 +66,12 @@ class Backups:
         self._restoring = trio.Lock()
 
     async def download(self, id: str, offset: int) -> tuple[JsonObject, bytes]:
-        """The description and a part of the backup *id*; without one, of a new backup.
+        """Return the metadata and one chunk of backup *id*, creating a backup if *id* is empty.
 
-        Raises StateError: there is no quorum, or no such backup.
+        Raises StateError without a quorum, or if the backup is unknown.
         """
         if not id:
-            # In this order: a start-over in between must not pass for one before the backup.
+            # Read first, so that a state reset in between is not taken to predate the backup.
             started_over = await self._started_over()
             listing = await self._service.store.list(PREFIX)
             records = {entry.key: entry.value for entry in listing.entries}
@@ -87,34 +88,34 @@ class Backups:
         ]
 
     def upload(self, id: str, offset: int, data: bytes) -> str:
-        """Append *data* to the upload *id*, or to a new one; its id. Raises BackupInvalidError."""
+        """Append a chunk to upload *id*, or start one; return its id. Raises BackupInvalidError."""
         id = id or _hold(self._uploads, bytearray())
         received = self._uploads.get(id)
         if received is None or len(received) != offset:
             raise _unknown_transfer()
         if offset + len(data) > MOST_FILE_BYTES:
             del self._uploads[id]
-            raise refused("the file exceeds 64 MiB, which no backup does")
+            raise refused("the file exceeds the maximum backup size of 64 MiB")
         received += data
         return id
 
     async def restore(self, id: str, *, dry_run: bool, with_tokens: bool) -> JsonObject:
-        """Put back the missing records of the upload *id*, and begin a new epoch.
+        """Restore the missing records from upload *id* and start a new epoch.
 
-        Raises StateError. A restore that was cut short can be repeated.
+        Raises StateError. An interrupted restore can be repeated.
         """
         service = self._service
         if id not in self._uploads:
             raise _unknown_transfer()
         backup = await trio.to_thread.run_sync(backup_file.decode, bytes(self._uploads[id]))
         if backup.cluster not in self._clusters or not 0 <= backup.created < 2**35:
-            raise refused("the backup is of another cluster")
+            raise refused("the backup belongs to another cluster")
         if not service.collections.is_voter():
             raise voter_required()
         async with self._restoring:
-            # In the same state, a token that is missing has been revoked or has expired.
+            # Unless the state was replaced, a missing token was revoked or has expired.
             replaced = await self._started_over() != backup.started_over
-            # A single node that has lost state/ begins anew without a start-over.
+            # A single node that lost state/ starts afresh without a reset marker.
             replaced = replaced or not (await service.store.list(_API_TOKENS)).entries
             restored: Counter[str] = Counter()
             for _ in range(ATTEMPTS):
@@ -127,8 +128,8 @@ class Backups:
             else:
                 raise StateAwayError(
                     "the restore is incomplete",
-                    why="nodes keep changing the records",
-                    remedy="repeat it",
+                    why="other nodes keep changing the records",
+                    remedy="repeat the restore",
                 )
             if not dry_run:
                 await self._begin_epoch()
@@ -144,7 +145,7 @@ class Backups:
     async def _apply(
         self, puts: list[Put], live: Mapping[str, Entry], restored: Counter[str], *, dry_run: bool
     ) -> bool:
-        """False: a node has written one of the records meanwhile."""
+        """Write the restored records in batches; return False on a concurrent change."""
         for batch in _batches(puts):
             expected = [
                 Expect(key, live[key].revision if key in live else None) for key, _ in batch
@@ -155,8 +156,8 @@ class Backups:
         return True
 
     async def _begin_epoch(self) -> None:
-        """So that every node lists the records again, and corrects those that are its own."""
-        failure: StateError = StateAwayError("this node does not hold the shared state")
+        """Start a new epoch, so that every node lists the records again and corrects its own."""
+        failure: StateError = StateAwayError("this node does not store the cluster state")
         for engine in self._service.engines():
             try:
                 with trio.move_on_after(WITHIN):
@@ -177,16 +178,16 @@ class Backups:
 def _plan(
     records: Mapping[str, bytes], live: Mapping[str, Entry], with_tokens: bool
 ) -> tuple[list[Put], int]:
-    """The records to write, and the number of usable API tokens that are not among them."""
+    """Return the records to restore and the number of valid API tokens that were skipped."""
     puts, tokens_left_out = [], 0
     for key, value in records.items():
         if not key.startswith(PREFIX):
-            raise refused(f"the backup holds {key[:64]!r}, which is no record")
+            raise refused(f"the backup contains the invalid key {key[:64]!r}")
         check_commit((), [Put(key, value)])
         if key.startswith(_API_TOKENS):
             token = _fields(value)
             if key in live:
-                # The state may have started over from a copy that missed the revocation.
+                # The state may have been reset from a replica that missed the revocation.
                 if token.get("revoked") and not _fields(live[key].value).get("revoked"):
                     puts.append(Put(key, value))
             elif not token.get("revoked") and _expiry(token) > time():
@@ -197,7 +198,7 @@ def _plan(
         elif key in live:
             continue
         elif key.startswith(_VMS):
-            # That its node lacks it spares `vm recover` the question whether it runs. It may by now.
+            # "missing" lets `vm recover` assume that the VM is not running, which may be stale.
             vm = _fields(value)
             cleared = json.dumps(vm | {"missing": False}).encode()
             puts.append(Put(key, cleared if vm.get("missing") else value))
@@ -242,7 +243,7 @@ def _hold(transfers: dict[str, Any], content: object) -> str:
 
 def _unknown_transfer() -> BackupInvalidError:
     return BackupInvalidError(
-        "the transfer of the backup was interrupted",
-        why="a part is missing, the node has restarted, or other transfers have displaced this one",
+        "the backup transfer was interrupted",
+        why="a chunk is missing, the node restarted, or newer transfers evicted it",
         remedy="run the command again",
     )

@@ -1,4 +1,4 @@
-"""The file of ``novacron cluster backup``: a line with the version, gzipped JSON, and the SHA-256 of both."""
+"""The ``novacron cluster backup`` file format: version line, gzipped JSON, SHA-256 of both."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ _DIGEST_BYTES: Final = 32
 
 class Backup(Record):
     cluster: str
-    """The hash of its first CA's key."""
+    """Hash of the key of the cluster's first CA."""
     created: float
     """Seconds since the epoch."""
     started_over: str
-    """Tells the state that was backed up from one that has replaced it since."""
+    """The reset marker, which distinguishes this state from one that replaced it."""
     records: Mapping[str, bytes]
-    """By their keys in the shared state."""
+    """By full key in the cluster state."""
 
 
 def encode(backup: Backup) -> bytes:
-    """Blocks. Raises BackupInvalidError: :func:`decode` would refuse its size."""
+    """Serialise a backup; raise BackupInvalidError if it is too large to restore. Blocks."""
     records = {key: base64.b64encode(value).decode() for key, value in backup.records.items()}
     content = json.dumps(backup._asdict() | {"records": records}).encode()
     body = MAGIC + f"{VERSION}\n".encode() + gzip.compress(content, 6, mtime=0)
@@ -46,16 +46,16 @@ def encode(backup: Backup) -> bytes:
 
 
 def decode(data: bytes) -> Backup:
-    """Blocks. Raises BackupInvalidError."""
+    """Parse and verify a backup file; raise BackupInvalidError if it is invalid. Blocks."""
     if not data.startswith(MAGIC):
-        raise refused("the file was not made by `novacron cluster backup`")
+        raise refused("the file was not created by `novacron cluster backup`")
     body, digest = data[:-_DIGEST_BYTES], data[-_DIGEST_BYTES:]
     version, _, compressed = body.removeprefix(MAGIC).partition(b"\n")
     if version.isdigit() and len(version) < 4 and int(version) > VERSION:
         raise refused(f"the file has the newer format {int(version)}", "upgrade this node")
     if hashlib.sha256(body).digest() != digest:
         raise refused(
-            "the checksum is wrong: the file is damaged, cut short, or was copied as text"
+            "checksum mismatch: the file is corrupt, truncated or was copied in text mode"
         )
     try:
         inflater = zlib.decompressobj(wbits=31)

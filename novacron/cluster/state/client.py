@@ -1,4 +1,4 @@
-"""The state as a node uses it: over whichever way leads to it just now."""
+"""The cluster state client, which fails over between the available endpoints."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ from novacron.cluster.state.store import (
 from novacron.cluster.state.ways import PAUSE, Tries, Ways
 
 UNWATCHED: Final = 10.0
-"""Seconds without anybody to watch after which a watch says so."""
 
 
 class StateClient(StateStore):
-    """
+    """A state store that retries each request across the available engines.
+
     Args:
-      name: Of this node: its changes are known by it, so no two clients may have the same.
-      engines: The ways there are now, best first.
-      new_epoch: Called when the state is seen in a later epoch. A watch of etcd does not notice a restore.
+      name: Identifies this client's writes, so it must be unique.
+      engines: Returns the available engines, preferred first.
+      new_epoch: Called when a later epoch is seen, since an etcd watch misses a restore.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class StateClient(StateStore):
         self._latest = NEVER
 
     def forget_revisions(self) -> None:
-        """The engines lead to another state from now on, whose revisions may be lower."""
+        """Forget the latest revision seen, after switching to a state with other revisions."""
         self._latest = NEVER
 
     # --- Reading -----------------------------------------------------------------------------------
@@ -95,12 +95,14 @@ class StateClient(StateStore):
         return await self._ways.ask(read, give_up, f"cannot list {prefix}", Tries())
 
     def _check_age(self, engine: Engine, revision: Revision, *, eventual: bool) -> None:
-        """A member of etcd 3.4 that was paused may take itself for up to date: what this node has seen
-        already is held against its answer."""
+        """Reject a linearizable read older than a revision that this node has already seen.
+
+        An etcd 3.4 member that was paused may wrongly consider itself up to date.
+        """
         if revision >= self._latest:
             self._saw(revision)
         elif not eventual:
-            raise StateAwayError(f"{engine.name} is behind what this node has seen")
+            raise StateAwayError(f"{engine.name} returned a stale revision")
 
     def _saw(self, revision: Revision) -> None:
         before, self._latest = self._latest, max(self._latest, revision)
@@ -117,7 +119,7 @@ class StateClient(StateStore):
         within: float = WITHIN,
     ) -> Revision | None:
         check_commit(expected, changes)
-        what = f"cannot change {changes[0].key}" if changes else "cannot change the shared state"
+        what = f"cannot write {changes[0].key}" if changes else "cannot write to the cluster state"
         commit = Commit(tuple(expected), tuple(changes))
         revision = await self._commits.make(commit, trio.current_time() + within, what)
         if revision is not None:

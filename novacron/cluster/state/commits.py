@@ -1,8 +1,7 @@
-"""Commits on their way: those that wait at the same time go together, and each is made once.
+"""Batches concurrent commits and applies each at most once.
 
-Whoever commits drives a group: its own commit, and those of others that came meanwhile and touch none of the
-same keys. If it gives up, one of the others goes on with the same group under the same ticket, so nothing is
-made twice.
+A committing task sends a batch: its own commit plus any queued ones that touch different keys. If
+it gives up, another task resumes the same batch under the same ticket.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ from novacron.observe import Counter
 
 _COMMITS: Final = Counter(
     "novacron_state_commits_total",
-    "Changes of the state that nodes share, by outcome.",
+    "Commits to the cluster state, by outcome.",
     ("outcome",),
 )
 LANES: Final = 2
-"""Groups on their way at once: with more they are smaller, and cost more in all."""
+"""More would make batches smaller and cost more in total."""
 
 
 class _Waiting:
-    """A commit, and what became of it."""
+    """A queued commit and its result."""
 
     __slots__ = ("commit", "failure", "group", "keys", "made", "size")
 
@@ -46,7 +45,7 @@ class _Waiting:
 
 
 class _Group:
-    """Commits that are sent together, and always the same, until there is an answer."""
+    """Commits that are sent together, and resent unchanged until there is a response."""
 
     __slots__ = ("left", "members", "over", "request", "tries")
 
@@ -55,7 +54,7 @@ class _Group:
         for waiting in members:
             waiting.group = self
         self.left = 0
-        """How many of them nobody waits for any more."""
+        """Number of members whose callers have stopped waiting."""
         self.request = os.urandom(8).hex()
         self.tries = Tries()
         self.over = False
@@ -72,9 +71,10 @@ class _Lane:
 
 
 class Commits:
-    """
+    """Batches commits to the cluster state.
+
     Args:
-      name: Of this node: its changes are known by it, so no two clients may have the same.
+      name: Identifies this client's writes, so it must be unique.
     """
 
     def __init__(self, name: str, ways: Ways) -> None:
@@ -84,7 +84,7 @@ class Commits:
         self._news = trio.lowlevel.ParkingLot()
 
     async def make(self, commit: Commit, give_up: float, what: str) -> Revision | None:
-        """Raises as :meth:`~novacron.cluster.state.store.StateStore.commit`."""
+        """Apply *commit* as part of a batch and return its revision, or None on a conflict."""
         waiting = _Waiting(commit)
         self._queue.append(waiting)
         try:
@@ -108,11 +108,15 @@ class Commits:
             _COMMITS.inc("unknown")
             raise StateUnknownError(what, why=group.tries.why, remedy=LOOK)
         _COMMITS.inc("away")
-        why = group.tries.why if group is not None else "others before it are not answered"
+        why = (
+            group.tries.why
+            if group is not None
+            else "earlier commits are still awaiting a response"
+        )
         raise StateAwayError(what, why=why, remedy=LOOK)
 
     def _free_lane(self, waiting: _Waiting) -> _Lane | None:
-        """One that nobody drives: where this commit is, or else where it can be."""
+        """Return an idle lane that holds this commit's batch, or can take a new one."""
         free = [lane for lane in self._lanes if not lane.driven]
         if waiting.group is not None:
             return next((lane for lane in free if lane.group is waiting.group), None)
@@ -126,16 +130,16 @@ class Commits:
         for lane in self._lanes:
             group = lane.group
             if group is not None and not lane.driven and group.left == len(group.members):
-                # Nobody waits for it. A copy on its way is found out by the next ticket.
+                # Abandoned. The next ticket detects any request still in flight.
                 lane.group = None
                 self._news.unpark_all()
 
     async def _drive(self, lane: _Lane, give_up: float, what: str) -> None:
-        """Have the lane's group made, or one of those that wait."""
+        """Send the lane's batch, first forming one from the queue if necessary."""
         lane.driven = True
         try:
             if lane.group is None:
-                # Those who were answered together commit again together: let them all come.
+                # Tasks that finished together tend to commit again together; let them all queue.
                 await trio.lowlevel.checkpoint()
                 if not self._queue:
                     return
@@ -144,7 +148,7 @@ class Commits:
             try:
                 await self._make(lane, group, give_up, what)
             except StateAwayError:
-                # The time of whoever drives is up. The others have theirs.
+                # This task's deadline has passed; the others have their own.
                 return
             except StateError as exc:
                 for waiting in group.members:
@@ -174,12 +178,12 @@ class Commits:
             if group.tries.doubt and before != NEVER and before.epoch != lane.seen.epoch:
                 raise StateUnknownError(
                     what,
-                    why="the state was moved or put back to a copy before an answer came",
-                    remedy="read what is there before you repeat it",
+                    why="the cluster state was migrated or restored before a response arrived",
+                    remedy="check the current value before retrying",
                 )
 
     def _gather(self) -> list[_Waiting]:
-        """Those that wait and can go together, the first among them."""
+        """Dequeue the oldest commit and the others that can be batched with it."""
         found: list[_Waiting] = []
         keys: set[str] = set()
         count = size = 0
@@ -190,7 +194,7 @@ class Commits:
                 break
             if keys.isdisjoint(waiting.keys):
                 found.append(waiting)
-            # What is left behind keeps its turn before later ones of the same keys.
+            # A skipped commit stays ahead of later ones on the same keys.
             keys |= waiting.keys
         for waiting in found:
             self._queue.remove(waiting)
@@ -198,5 +202,5 @@ class Commits:
 
 
 def _again(error: StateError) -> StateError:
-    """A copy: several tasks raise it, and each adds its own trace."""
+    """Copy an error, so that each task raises it with its own traceback."""
     return type(error)(error.what, why=error.why, remedy=error.remedy, key=error.key)

@@ -1,6 +1,6 @@
-"""The component by which a node takes part in the state that the cluster shares (ASS).
+"""The component that connects a node to the cluster state (ASS).
 
-A node that knows no other and whose state nobody asks for does nothing here and imports nothing.
+It stays idle, and imports nothing, until the node has a peer or the state is used.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _METHODS: Final = (
     "state.gossip",
     "state.rest",
 )
-"""The methods that other nodes may call; :mod:`novacron.cluster.state.messages` says what each is."""
+"""The peer methods, described in :mod:`novacron.cluster.state.messages`."""
 
 
 class State(Announcer, ObservableComponent):
@@ -75,7 +75,7 @@ class State(Announcer, ObservableComponent):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         if self._opened.is_set():
-            # Whoever waits since before a failure goes on waiting for the same.
+            # Replace the events only if they fired, so that existing waiters survive a restart.
             self._wanted, self._opened = trio.Event(), trio.Event()
         for method in _METHODS:
             self._network.register_handler(method, self._handler(method))
@@ -89,17 +89,17 @@ class State(Announcer, ObservableComponent):
         return bool(self._settings.endpoints)
 
     async def store(self) -> StateStore:
-        """The state. The first call may take some 50 ms: what it is made of is imported then."""
+        """Return the cluster state store; the first call spends some 50 ms on imports."""
         return (await self.service()).store
 
     async def collections(self) -> Collections:
-        """The typed records of the cluster. This starts the state on a node that knows no other."""
+        """Return the cluster's typed records, starting the state service if necessary."""
         return (await self.service()).collections
 
     async def wait_started(self) -> Service:
-        """The service, once the node has had a peer or something has asked for the state.
+        """Wait until the state service is running and return it, without starting it.
 
-        For background work: on a node that knows no other, it waits and starts nothing.
+        For background work: on a standalone node it waits indefinitely.
         """
         await self._opened.wait()
         assert self._service is not None
@@ -107,19 +107,19 @@ class State(Announcer, ObservableComponent):
 
     @property
     def started_service(self) -> Service | None:
-        """None until :meth:`wait_started` returns, and while this component restarts."""
+        """The state service if it is running, otherwise None."""
         return self._service
 
     @property
     def is_standalone(self) -> bool:
-        """Whether this node has never had a peer or used the state, so that there is nobody to ask."""
+        """Whether this node has never had a peer or used the cluster state."""
         return not (self._wanted.is_set() or self._has_used_state() or self._network.has_members)
 
     def _has_used_state(self) -> bool:
         return self._data.state.exists() or self._data.voter_list.exists()
 
     async def service(self) -> Service:
-        """This node's state service."""
+        """Return the state service, starting it if necessary."""
         self._wanted.set()
         await self._opened.wait()
         assert self._service is not None
@@ -129,17 +129,17 @@ class State(Announcer, ObservableComponent):
         return (await self.service()).backups
 
     async def describe(self) -> JsonObject:
-        """Who keeps the state, and what a lost node would mean now."""
+        """Return the cluster status: the voters and the current fault tolerance."""
         service = await self.service()
         from novacron.cluster.state.status import describe
 
         return await describe(service)
 
     async def recover(self, *, others_stay_off: bool, start_over: bool = False) -> JsonObject:
-        """Go on with what this node has of the state, or *start_over* with a new one; how it is then.
+        """Recover from quorum loss with this node's data, or reset the state; return the status.
 
         Raises:
-          VoterRefusedError: that would put the state at risk, or is not needed.
+          VoterRefusedError: recovery is unsafe or unnecessary.
         """
         service = await self.service()
         from novacron.cluster.state import founding
@@ -152,7 +152,7 @@ class State(Announcer, ObservableComponent):
         return await self.describe()
 
     async def confirm_removal(self, node_id: str) -> None:
-        """An operator has removed that node: if this one is a voter, its vote passes on at once."""
+        """Confirm an operator's removal of a node, so that a voter can reassign its vote at once."""
         (await self.service()).members.confirm_removal(node_id)
 
     async def _run(self) -> None:

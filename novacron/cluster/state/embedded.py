@@ -1,6 +1,6 @@
-"""The state of a cluster of one, in a SQLite file of its node: the same answers as etcd's, without etcd.
+"""The cluster state of a single node: etcd's semantics in a SQLite file.
 
-The last changes are kept for those who watch from an earlier revision.
+Recent changes are retained for watches that start at an earlier revision.
 """
 
 from __future__ import annotations
@@ -23,19 +23,18 @@ from novacron.record import Record
 T = TypeVar("T")
 
 KEPT: Final = 10_000
-"""Changes that can still be watched from."""
 THIN_EVERY: Final = 1_000
 
 
 class Head(Record):
-    """Where the state stands."""
+    """The current revision and compaction point of the embedded state."""
 
     epoch: int
     number: int
     compacted: int
-    """Changes up to this number are not kept."""
+    """Changes up to this revision number have been discarded."""
     moved: int
-    """1: etcd has it now, and what is here is of the past."""
+    """1 if the state has migrated to etcd and this file is obsolete."""
 
 
 class EmbeddedState(HostFile):
@@ -57,17 +56,17 @@ INSERT INTO head VALUES (strftime('%s', 'now'), 1, 1, 0);
 PRAGMA user_version = 1;
 COMMIT;
 """
-    HOLDS: ClassVar[str] = "the shared state of the cluster"
-    LOST: ClassVar[str] = "it begins anew"
+    HOLDS: ClassVar[str] = "the cluster state"
+    LOST: ClassVar[str] = "the state starts empty"
 
-    name = "the file of this node"
+    name = "the local state file"
 
     def __init__(self, path: Path, data: DataDirectory) -> None:
         super().__init__(path, data)
         self.frozen = False
-        """Whether it is being moved: nothing changes meanwhile."""
+        """Set during migration to etcd; writes are rejected."""
         self._commits = 0
-        """Since it was opened."""
+        """Counted since the file was opened."""
         self._news = trio.lowlevel.ParkingLot()
 
     async def head(self) -> Head:
@@ -104,7 +103,7 @@ COMMIT;
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
         def work(raw: sqlite3.Connection) -> Outcome:
             if self.frozen:
-                raise StateAwayError(self.name, why="the state is just moving into etcd")
+                raise StateAwayError(self.name, why="the state is being migrated to etcd")
             head = _present(raw)
             row = raw.execute(
                 "SELECT request, made, number FROM writer WHERE name = ?", (ticket.writer,)
@@ -144,17 +143,17 @@ COMMIT;
         return watch
 
     async def move_out(self) -> None:
-        """Mark this file as outdated: the state lives elsewhere from now on."""
+        """Mark this file as obsolete because the state has migrated elsewhere."""
         await self._change(lambda raw: raw.execute("UPDATE head SET moved = 1").close())
         self._wake()
 
     async def begin_epoch(self) -> None:
-        """Keep all entries, and let watches list them again."""
+        """Start a new epoch, keeping all entries and forcing watchers to list them again."""
         await self._use(self._restored, changing=True)
         self._wake()
 
     async def begin_anew(self, epoch: int, entries: Sequence[tuple[str, bytes]]) -> None:
-        """Forget what is here, and have *entries* instead."""
+        """Replace the whole state with *entries*, in the given *epoch*."""
 
         def work(raw: sqlite3.Connection) -> None:
             for table in ("entry", "change", "writer"):
@@ -167,7 +166,7 @@ COMMIT;
     # --- For watches -------------------------------------------------------------------------------
 
     async def changes(self, prefix: str, after: Revision) -> tuple[list[Change], Revision]:
-        """Raises StateCompactedError: they are not all there."""
+        """Return the changes under *prefix* since *after*, or raise StateCompactedError."""
 
         def work(raw: sqlite3.Connection) -> tuple[list[Change], Revision]:
             head = _present(raw)
@@ -188,7 +187,7 @@ COMMIT;
         return self._commits
 
     async def wait_commit(self, after: int) -> None:
-        """Return when there were more :attr:`commits` than *after*."""
+        """Wait until :attr:`commits` exceeds *after*."""
         while self._commits == after:
             await self._news.park()
 
@@ -201,13 +200,15 @@ COMMIT;
             return await (self._change(work) if changing else self._call(work))
         except DatabaseFullError as exc:
             raise StateFullError(
-                "the shared state takes no changes", why=str(exc), remedy="free space on that disk"
+                "cannot write to the cluster state",
+                why=str(exc),
+                remedy="free up space on the disk that holds state/",
             ) from exc
         except DatabaseUnavailableError as exc:
             raise StateAwayError(self.name, why=str(exc)) from exc
 
     def _restored(self, raw: sqlite3.Connection) -> None:
-        # Numbers given since the copy was made will be given again.
+        # Revision numbers assigned since the backup will be reused.
         raw.execute(
             "UPDATE head SET epoch = ?, compacted = number", (next_epoch(_head(raw).epoch),)
         )
@@ -220,7 +221,7 @@ class _Watch:
         self._position = after
 
     async def check(self) -> None:
-        """Raises StateCompactedError: it cannot begin there."""
+        """Raise StateCompactedError if the start revision has been compacted."""
         await self._state.changes(self._prefix, self._position)
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
@@ -244,10 +245,10 @@ def _head(raw: sqlite3.Connection) -> Head:
 
 
 def _present(raw: sqlite3.Connection) -> Head:
-    """Raises StateAwayError: the state is elsewhere."""
+    """Read the head row, raising StateAwayError if the state has migrated to etcd."""
     head = _head(raw)
     if head.moved:
-        raise StateAwayError("the file of this node", why="the state has moved into etcd")
+        raise StateAwayError("the local state file", why="the state has migrated to etcd")
     return head
 
 
@@ -257,7 +258,7 @@ def _entry(head: Head, row: tuple[str, bytes, int]) -> Entry:
 
 
 def _end(prefix: str) -> str:
-    """Behind every key that begins with *prefix*: keys are printable ASCII."""
+    """Return an upper bound for the keys that start with *prefix*, which are printable ASCII."""
     return prefix + "\x7f"
 
 
@@ -279,7 +280,7 @@ def _make(raw: sqlite3.Connection, number: int, changes: Sequence[Put | Delete])
 
 
 def _thin(raw: sqlite3.Connection, until: int) -> None:
-    """Forget the changes up to the number *until*."""
+    """Discard the change history up to revision number *until*."""
     if until > 0:
         raw.execute("DELETE FROM change WHERE number <= ?", (until,))
         raw.execute("UPDATE head SET compacted = max(compacted, ?)", (until,))

@@ -1,7 +1,7 @@
-"""One way to the state: a file on this node, a voter's etcd, another node. Each call is one attempt.
+"""The interface of a state endpoint: a local file, etcd or a peer. Each call is one attempt.
 
-:class:`~novacron.cluster.state.client.StateClient` makes of several ways, each of which may fail, a store that
-does what is asked once.
+:class:`~novacron.cluster.state.client.StateClient` combines several engines, any of which may fail,
+into a store that applies each request once.
 """
 
 from __future__ import annotations
@@ -14,25 +14,24 @@ from novacron.cluster.state.store import Change, Delete, Entry, Expect, Put, Rev
 from novacron.record import Record
 
 PAGE: Final = 500
-"""Most entries of a page."""
 NEVER: Final = Revision(0, 0)
-"""Before anything: no state has the epoch 0."""
+"""Precedes every real revision, since no state has epoch 0."""
 
 
 class Ticket(Record):
     """Identifies a change, so that a repeated request is applied once.
 
-    With its change an engine stores which request it was under the writer's name, and it makes the change
-    only if the writer's last one was *seen*. So of all copies on the way at most one counts, and whoever
-    comes later finds out that it did.
+    The engine stores the request id under the writer's name, and applies a change only if the
+    writer's last change has revision *seen*. So at most one duplicate takes effect, and later ones
+    learn its result.
     """
 
     writer: str
-    """One at a time uses it."""
+    """Has at most one request in flight."""
     request: str
-    """Unlike every other of that writer."""
+    """Unique per writer."""
     seen: Revision
-    """The revision of the writer's last change; the number 0 where it made none in that epoch."""
+    """The revision of the writer's last change; number 0 if it has none in this epoch."""
 
 
 class Commit(Record):
@@ -46,8 +45,8 @@ class Outcome(Record):
     revision: Revision
     """The revision of the writer's last change, as in a ticket."""
     made: tuple[bool, ...] | None
-    """Whether each commit found all as expected. None: nothing was done, since the writer's last change is
-    another than the ticket says."""
+    """Whether each commit's conditions held. None if the ticket was stale and nothing was applied.
+    """
 
 
 class Page(Record):
@@ -55,16 +54,16 @@ class Page(Record):
     revision: Revision
     """The revision of the whole state when the page was read."""
     more: bool
-    """Whether others follow these."""
+    """Whether more entries follow."""
 
 
 class EngineWatch(Protocol):
     async def next(self) -> tuple[Sequence[Change], Revision]:
-        """Changes, perhaps none, and up to where they are complete.
+        """Return the next changes, possibly none, and the revision up to which they are complete.
 
         Raises:
           StateCompactedError: see :class:`~novacron.cluster.state.store.Watch`.
-          StateAwayError: this way is lost. Open another watch.
+          StateAwayError: the endpoint was lost; open a new watch.
         """
         ...
 
@@ -72,31 +71,34 @@ class EngineWatch(Protocol):
 
 
 def next_epoch(epoch: int) -> int:
-    """The epoch after *epoch*. It is the time, so that it grows where even the last one was lost."""
+    """Return the next epoch, based on the time so that it grows even if the last was lost."""
     return max(epoch + 1, int(time.time()))
 
 
 class Engine(Protocol):
-    """Every call raises StateAwayError if it was not done, StateUnknownError if it may have been; in both
-    cases another engine may do it."""
+    """One endpoint of the cluster state.
+
+    A call raises StateAwayError if it had no effect and StateUnknownError if it may have. Either
+    way it can be retried on another engine.
+    """
 
     @property
     def name(self) -> str:
-        """For messages: which way this is."""
+        """The endpoint's name, for messages."""
         ...
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
-        """The entry, and the revision of the whole state."""
+        """Return the entry for *key* and the current revision of the whole state."""
         ...
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
-        """The first entries behind the key *after*, as they were *at*; None: that is not known any more."""
+        """Return a page of entries after key *after* at revision *at*, or None if compacted."""
         ...
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
-        """Make each of *commits* that finds all as expected. None has a key of another."""
+        """Apply each commit whose conditions hold; the commits must not share keys."""
         ...
 
     async def watch(self, prefix: str, after: Revision) -> EngineWatch: ...
