@@ -39,19 +39,18 @@ from novacron.record import Record
 
 EVENTS_AT_ONCE: Final = 64
 STREAM_EVENTS: Final = 1024
-"""Stream events that wait to be read. A link has at most 256 streams, and one that nobody redials
-makes no new ones; what does not fit even so is dropped, since :meth:`NativeLink.streams` tells."""
+"""Stream event queue size; overflow is dropped, since :meth:`NativeLink.streams` has the state."""
 
-# By the numbers of the enums in nc_amst.h.
+# Keyed by the enum values in nc_amst.h.
 _STREAM_CHANGES: Final = {1: "up", 2: "lost", 3: "closed"}
 _STREAM_STATES: Final = {1: "greeting", 2: "open", 3: "retiring"}
 _TRANSPORTS: Final = {1: "tcp", 2: "rdma"}
 
 _LOSSES: Final = {
-    "PROTOCOL": "the peer broke the protocol",
-    "INTEGRITY": "a frame did not arrive as it was sent",
-    "DENIED": "the peer did not prove the link's keys",
-    "TIMEOUT": "the peer did not answer in time",
+    "PROTOCOL": "protocol violation by the peer",
+    "INTEGRITY": "a frame was corrupt",
+    "DENIED": "the peer failed link authentication",
+    "TIMEOUT": "the peer timed out",
     "MEMORY": "out of memory",
     "CLOSED": "the connection was closed",
 }
@@ -62,11 +61,11 @@ class StreamEvent(Record):
     """``up``, ``lost`` or ``closed``."""
     stream_id: int
     reason: str
-    """Why it was lost."""
+    """Why the stream was lost."""
 
 
 class Events:
-    """Passes the engine's events to the links and objects that they concern.
+    """Dispatches the C engine's events to their links and objects.
 
     Args:
       fd: Readable when *poll* has events.
@@ -74,7 +73,7 @@ class Events:
 
     def __init__(self, fd: int, poll: Callable[[], Iterable[Pointer]]) -> None:
         self.tags = itertools.count(1)
-        """The engine names a link or an object in its events by such a number."""
+        """Source of the numbers that identify links and objects in events."""
         self.handlers: dict[int, Callable[[Pointer], None]] = {}
         self._fd = fd
         self._poll = poll
@@ -82,8 +81,10 @@ class Events:
         self._waiters = trio.lowlevel.ParkingLot()
 
     async def until(self, done: trio.Event) -> None:
-        """Dispatch events until a handler sets *done*. Any waiting task can dispatch, so that objects
-        can still be closed when the engine's own task was cancelled."""
+        """Dispatch engine events until a handler sets *done*.
+
+        Any waiter can dispatch, so objects can be closed after the engine's task is cancelled.
+        """
         while not done.is_set():
             if self._polling:
                 await self._waiters.park()
@@ -101,13 +102,13 @@ class Events:
 
 
 class NativeEngine:
-    """The engine of a node. Made by :meth:`open`, ended by :meth:`aclose`."""
+    """The node's C transport engine; create it with :meth:`open`, stop it with :meth:`aclose`."""
 
     def __init__(self, options: dict[str, int]) -> None:
         self._c = c = native()
         wanted = c.ffi.new("struct nc_amst_options *", options)
         self._pointer = c.result(
-            "struct nc_amst *", "the AMST engine cannot be started", c.lib.nc_amst_open, wanted
+            "struct nc_amst *", "cannot start the AMST engine", c.lib.nc_amst_open, wanted
         )
         self._polled = c.ffi.new("struct nc_amst_event[]", EVENTS_AT_ONCE)
         self._events = Events(c.lib.nc_amst_event_fd(self._pointer), self._poll)
@@ -119,13 +120,13 @@ class NativeEngine:
     async def open(
         cls, nursery: trio.Nursery, *, threads: int, limit_bps: int = 0, encode_cpu: float = 0.0
     ) -> NativeEngine:
-        """Start the threads, and the task that listens to them in *nursery*.
+        """Start the engine's threads, and its event dispatch task in *nursery*.
 
         Args:
-          encode_cpu: Cores that encoding may use; 0: as many as there are threads.
+          encode_cpu: Cores that encoding may use; 0 for one per thread.
 
         Raises:
-          NativeError: the extension or libcrypto cannot be used, or there are no threads to be had.
+          NativeError: the extension or libcrypto is unusable, or threads cannot be started.
         """
         hundredths = max(1, round(encode_cpu * 100)) if encode_cpu else 0
         options = {"threads": threads, "limit_bps": limit_bps, "encode_cpu": hundredths}
@@ -152,14 +153,14 @@ class NativeEngine:
         codecs: Sequence[str] = ("raw",),
         link_bps: int = 0,
     ) -> NativeLink:
-        """The caller wipes its *secret*, and closes the link.
+        """Open a link in the engine; the caller must wipe *secret* and close the link.
 
         Args:
-          codecs: What both ends can decode.
-          link_bps: Bytes a second that the path is expected to take; 0: not known.
+          codecs: The codecs that both ends can decode.
+          link_bps: The expected path bandwidth in bytes per second; 0 if unknown.
 
         Raises:
-          NativeError: sizes that make no sense.
+          NativeError: a size is invalid.
         """
         c = self._c
         options = c.ffi.new("struct nc_amst_link_options *")
@@ -178,7 +179,7 @@ class NativeEngine:
         c.ffi.memmove(options.id, link_id, 16)
         c.ffi.memmove(options.context, context, 32)
         c.ffi.memmove(options.secret, secret, 32)
-        what = "the link cannot be opened"
+        what = "cannot open the link"
         try:
             pointer = c.result(
                 "struct nc_amst_link *", what, c.lib.nc_amst_link_open, self._pointer, options
@@ -191,7 +192,7 @@ class NativeEngine:
         return link
 
     async def aclose(self) -> None:
-        """End every link, then the threads. Harmless when repeated."""
+        """Close every link, then stop the engine's threads. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -215,7 +216,7 @@ class NativeEngine:
 
 
 class NativeLink:
-    """A :class:`~novacron.dwcp.link.Link`; made by :meth:`NativeEngine.open_link`."""
+    """A :class:`~novacron.dwcp.link.Link` driven by the C engine."""
 
     protocol: int = 3
 
@@ -258,35 +259,34 @@ class NativeLink:
     # Streams -------------------------------------------------------------------------------
 
     def add_dialled(self, sock: socket.socket, stream_id: int) -> None:
-        """Take over a connected socket; the link's initiator says its greeting on it.
+        """Take ownership of a dialled socket, even on failure, and send the hello on it.
 
         Raises:
-          LinkLostError: the link has ended. The socket is closed all the same.
+          LinkLostError: the link has ended.
         """
         if why := self._adopt(self._c.lib.nc_amst_link_dialled, sock, stream_id):
-            raise LinkLostError("a connection cannot be used", why=why)
+            raise LinkLostError("cannot add a connection to the link", why=why)
 
     def add_accepted(self, sock: socket.socket, hello: bytes) -> None:
-        """Take over a connection and the greeting that was read from it.
+        """Take ownership of an accepted socket, even on failure, and verify its *hello*.
 
         Raises:
-          StreamDeniedError: it does not prove this link's keys. The socket is closed all the same.
+          StreamDeniedError: the hello fails authentication.
         """
         if why := self._adopt(self._c.lib.nc_amst_link_accepted, sock, hello, len(hello)):
-            raise StreamDeniedError("a connection was refused", why=why)
+            raise StreamDeniedError("data connection refused", why=why)
 
     def add_rdma(self, channel: Channel, stream_id: int) -> None:
-        """Take over a connected RDMA channel; the initiator's end says its greeting on it.
+        """Take ownership of a connected RDMA channel, even on failure, and add it as a stream.
 
         Raises:
-          LinkLostError: the link has ended, or the stream's id was used before. The channel is closed
-            all the same.
+          LinkLostError: the link has ended, or the stream id was already used.
         """
         if why := self._adopt(self._c.lib.nc_amst_link_rdma, channel, stream_id):
-            raise LinkLostError("an RDMA channel cannot be used", why=why)
+            raise LinkLostError("cannot add an RDMA channel to the link", why=why)
 
     def _adopt(self, function: Pointer, connection: socket.socket | Channel, *more: Any) -> str:
-        """Give *connection* to the engine; returns why it was refused, or nothing."""
+        """Hand *connection* to the engine; return the refusal reason, or "" on success."""
         if self._closing:
             connection.close()
             raise self._lost()
@@ -297,7 +297,7 @@ class NativeLink:
         return ""
 
     def retire(self, stream_id: int) -> None:
-        """Let a stream end when what it carries has arrived; one that is gone already is no error."""
+        """Close a stream once its in-flight data has arrived; ignore an unknown stream."""
         if not self._closing:
             self._c.lib.nc_amst_link_retire(self._pointer, stream_id, self._c.ffi.NULL)
 
@@ -328,7 +328,7 @@ class NativeLink:
         self._c.lib.nc_amst_link_info(self._pointer, info)
         return record_of(LinkCounters, info)
 
-    # The seam ------------------------------------------------------------------------------
+    # Link interface ------------------------------------------------------------------------
 
     def send_object(
         self,
@@ -376,23 +376,22 @@ class NativeLink:
             self._c.lib.nc_amst_link_limit(self._pointer, bytes_per_second)
 
     def pace(self, bytes_per_second: int) -> None:
-        """Spread what this end sends over its TCP streams, and over time; 0: do not."""
+        """Set the total pacing rate of the link's TCP streams; 0 disables pacing."""
         if not self._closing:
             self._c.lib.nc_amst_link_pace(self._pointer, bytes_per_second)
 
     def senders(self, most: int) -> None:
-        """Send content on at most so many of the streams; 0: on all."""
+        """Limit the number of streams that send payload; 0 for no limit."""
         if not self._closing:
             self._c.lib.nc_amst_link_senders(self._pointer, most)
 
     def weigh(self, priority: int, weight: int) -> None:
-        """Set the share of traffic class 1, 2 or 3: a weight of 1 to 1000."""
+        """Set the scheduling weight (1 to 1000) of traffic class 1, 2 or 3."""
         c = self._c
         c.call("cannot set a weight", c.lib.nc_amst_link_weight, self._pointer, priority, weight)
 
     def use_congestion(self, stream_id: int, name: str) -> str:
-        """Change the congestion control of a live stream; returns why that failed, or nothing.
-        A stream that is gone already is no failure."""
+        """Set an open stream's congestion control; return the error text, or "" if none."""
         if self._closing:
             return ""
         c, what = self._c, f"stream {stream_id} cannot use {name!r}"
@@ -410,7 +409,7 @@ class NativeLink:
         return LinkStatistics(self.counters(), self.streams())
 
     def end(self, reason: DwcpError) -> None:
-        """Give the link up; :meth:`wait_ended` tells *reason*. Still to be closed."""
+        """Abort the link with *reason*; the caller must still close it."""
         if self._reason is None:
             self._reason = reason
             self._over.set()
@@ -418,7 +417,7 @@ class NativeLink:
 
     @property
     def over(self) -> bool:
-        """Whether it was given up; :meth:`wait_ended` returns at once."""
+        """Whether the link has ended."""
         return self._over.is_set()
 
     async def wait_ended(self) -> DwcpError:
@@ -431,7 +430,7 @@ class NativeLink:
             await self._gone.wait()
             return
         self._closing = True
-        self.end(LinkLostError("the link was closed here"))
+        self.end(LinkLostError("the link was closed locally"))
         with trio.CancelScope(shield=True):
             await self._events.until(self._gone)
             for moving in list(self._objects):
@@ -441,7 +440,7 @@ class NativeLink:
         del self._engine._links[self._tag], self._events.handlers[self._tag]
         self._say.close()
 
-    # Underneath ----------------------------------------------------------------------------
+    # Internals -----------------------------------------------------------------------------
 
     def _lost(self) -> LinkLostError:
         why = str(self._reason) if self._reason is not None else ""
@@ -468,7 +467,7 @@ class NativeLink:
     ) -> NativeTransmission:
         if self._reason is not None:
             raise self._lost()
-        what = "the object cannot be moved" if pinned else "the byte stream cannot be opened"
+        what = "cannot transfer the object" if pinned else "cannot open the byte stream"
         try:
             pointer = self._c.result(
                 "struct nc_amst_object *", what, function, self._pointer, *arguments

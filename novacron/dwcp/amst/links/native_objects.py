@@ -1,4 +1,4 @@
-"""One object or byte stream in the C engine: its description for C, its progress and its errors."""
+"""One object or byte stream in the C engine: its C descriptor, progress and errors."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Failure(Record):
     code: str
     os_errno: int = 0
     refused: bool = False
-    """The code is the other node's."""
+    """The error code came from the peer."""
     why: str = ""
 
     @classmethod
@@ -57,14 +57,14 @@ class Failure(Record):
         )
 
     def reason(self, known: Mapping[str, str]) -> str:
-        """The most specific words there are; *known* has sentences for codes."""
+        """Return the most specific failure text; *known* maps error codes to messages."""
         if self.why or self.os_errno:
             return self.why or os.strerror(self.os_errno)
         return known.get(self.code, self.code.lower().replace("_", " "))
 
 
 class NativeTransmission:
-    """A :class:`~novacron.dwcp.link.Transmission`; made by a :class:`NativeLink`.
+    """A :class:`~novacron.dwcp.link.Transmission` on a :class:`NativeLink`.
 
     Args:
       pinned: Buffers that the engine's threads use until the object has ended.
@@ -92,7 +92,7 @@ class NativeTransmission:
         self._ended = trio.Event()
         self._closing = False
         self._failure: Failure | None = None
-        # The answers that are given once the object is freed.
+        # Cached results, returned after the object is freed.
         self._progress = Progress(0, 0, 0, 0, 0, chunks)
         self._report = NOTHING
         self._bitmap = b""
@@ -146,7 +146,7 @@ class NativeTransmission:
             return self._leaves[first : first + count]
         c, found = self._c, array("I", bytes(4 * count))
         with c.ffi.from_buffer("uint32_t[]", found) as into:
-            what = "cannot read the checksums of the chunks"
+            what = "cannot read the chunk checksums"
             c.call(what, c.lib.nc_amst_object_leaves, self._pointer, first, count, into)
         return found
 
@@ -181,12 +181,10 @@ class NativeTransmission:
 
     def _error(self, failure: Failure) -> DwcpError:
         if failure.refused and failure.code == "CLOSED":
-            # The other node refuses its objects so when it ends the link: worth another attempt.
-            return LinkLostError("the link ended", why="the other node ended it")
+            # The peer refuses objects with CLOSED when it ends the link, so this is retryable.
+            return LinkLostError("the link ended", why="the peer closed the link")
         if failure.refused:
-            return ObjectRefusedError(
-                "the other node could not take the object", why=failure.reason(REFUSALS)
-            )
+            return ObjectRefusedError("the peer refused the object", why=failure.reason(REFUSALS))
         if failure.code == "CLOSED":
             return self._link._lost()
         if self._sending:
@@ -195,13 +193,13 @@ class NativeTransmission:
 
 
 def storage_fields(storage: Source | Target, have: Have | None) -> dict[str, Any]:
-    """The fields that ``struct nc_amst_source`` and ``struct nc_amst_target`` share."""
+    """Build the fields shared by ``struct nc_amst_source`` and ``struct nc_amst_target``."""
     ffi, base = native().ffi, storage.base
     fields: dict[str, Any] = {"size": storage.size, "sparse": storage.sparse}
     for prefix, place in (("", storage), ("base_", base)):
         fd, memory = (None, None) if place is None else (place.fd, place.memory)
         fields[f"{prefix}fd"] = -1 if fd is None else fd
-        # An empty buffer has an address too, which tells an empty object in memory from a file.
+        # An empty buffer still has an address, which distinguishes it from a file.
         fields[f"{prefix}memory"] = ffi.NULL if memory is None else ffi.from_buffer(memory)
     if base is not None:
         fields["base_id"] = base.id
@@ -212,7 +210,7 @@ def storage_fields(storage: Source | Target, have: Have | None) -> dict[str, Any
 
 
 def source_fields(source: Source, have: Have | None) -> dict[str, Any]:
-    """:func:`storage_fields`, and how the source is encoded."""
+    """Build the fields of ``struct nc_amst_source``, including its encoding policy."""
     fields = storage_fields(source, have)
     held = [tuple(part) for part in source.base.held] if source.base is not None else []
     ranges = native().ffi.new("struct nc_amst_range[]", held)

@@ -1,10 +1,10 @@
 """The handshake of a link: version, limits, encryption, and the secret of its keys. No I/O.
 
-The node that wants a link asks, the other answers; both asks and answers travel in the mutually
-authenticated session. Each gives 32 random bytes. The keys of the link come from both, and from a
-hash of the two messages, so that neither side alone determines them and nobody in between could have
-changed what was agreed on (docs/reference/amst-protocol.md, "Keys"). The exporter of TLS (RFC 8446, 7.5)
-would need no random bytes, but Python's ``ssl`` does not offer it.
+The initiator's request and the acceptor's response travel in the mutually authenticated session,
+each with 32 random bytes. The link's keys derive from both and from a hash of the two messages, so
+neither side alone determines them and tampering is detected (docs/reference/amst-protocol.md,
+"Keys"). Python's ``ssl`` lacks the TLS exporter (RFC 8446, 7.5), which would replace the random
+bytes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ V3: Final = 3
 MAX_STREAMS: Final = 256
 MAX_WINDOW: Final = 1 << 40
 KNOWN_TRANSPORTS: Final = ("rdma",)
-"""Besides TCP, which both have. Others a peer offers are not echoed into an operator's status."""
+"""Transports besides TCP. Unknown names from a peer are never echoed into the status."""
 
 
 class RdmaOffer(Message):
@@ -66,7 +66,7 @@ class RdmaOffer(Message):
 
 
 class LinkAsk(Message):
-    """``amst.link``: what the asking node can do and wants."""
+    """``amst.link`` request: the initiator's capabilities and preferences."""
 
     checks: ClassVar[Mapping[str, Check]] = {
         "versions": list_of(integer(1, 255), 8, 1),
@@ -85,22 +85,22 @@ class LinkAsk(Message):
     link: bytes
     random: bytes
     encryption: bool
-    """Whether it wants what is moved to be encrypted."""
+    """Whether the initiator wants the payload encrypted."""
     mode: str
     max_streams: int
     chunk_bytes: int
-    """The largest chunk it takes and sends."""
+    """The initiator's maximum chunk size."""
     window_bytes: int
-    """What may be under way to it."""
+    """The initiator's receive window."""
     codecs: list[str]
     movers: list[str]
     """Transports: ``tcp``, ``rdma``."""
     congestion: str
-    """TCP congestion control that it uses on the connections it makes; empty: the kernel's own."""
+    """The initiator's TCP congestion control; empty for the kernel default."""
 
 
 class LinkAnswer(Message):
-    """What was agreed on. The window is the answering node's."""
+    """``amst.link`` response: the negotiated parameters and the acceptor's receive window."""
 
     checks: ClassVar[Mapping[str, Check]] = {
         "version": integer(1, 255),
@@ -124,11 +124,11 @@ class LinkAnswer(Message):
     codecs: list[str]
     movers: list[str]
     port: int
-    """Of the answering node's data listener."""
+    """The acceptor's data port."""
     congestion: str
-    """What it means to use on the connections it accepts."""
+    """The acceptor's TCP congestion control."""
     why: str
-    """What is less than was asked for, and why; empty where nothing is."""
+    """The downgrades from the request, with reasons; empty if none."""
 
 
 class LinkClose(Message):
@@ -153,10 +153,10 @@ class RdmaAsk(Message):
 
 
 class Abilities(Record):
-    """What a node can do, and wants."""
+    """A node's link capabilities and preferences."""
 
     versions: tuple[int, ...]
-    """Best first."""
+    """In order of preference."""
     encryption: bool
     mode: str
     max_streams: int
@@ -165,11 +165,11 @@ class Abilities(Record):
     movers: tuple[str, ...] = ("tcp",)
     codecs: tuple[str, ...] = ("raw",)
     congestion: str = ""
-    """Of TCP, on this link."""
+    """The TCP congestion control for this link."""
 
 
 class Agreement(Record):
-    """What one side knows when both have agreed."""
+    """The negotiated parameters of a link, as seen from one end."""
 
     link_id: bytes
     version: int
@@ -181,12 +181,12 @@ class Agreement(Record):
     movers: tuple[str, ...]
     codecs: tuple[str, ...]
     congestion: str
-    """What the other end uses."""
+    """The peer's TCP congestion control."""
     why: str
 
 
 def ask(abilities: Abilities) -> LinkAsk:
-    """A new ask, with an id and random bytes of its own."""
+    """Build a link request with a fresh link id and nonce."""
     return LinkAsk(
         versions=list(abilities.versions),
         link=secrets.token_bytes(16),
@@ -203,23 +203,18 @@ def ask(abilities: Abilities) -> LinkAsk:
 
 
 def answer(asked: LinkAsk, abilities: Abilities, *, port: int) -> LinkAnswer:
-    """Agree, or not.
-
-    Raises:
-      LinkRefusedError: the two nodes have no version or codec in common.
-    """
+    """Negotiate a link request; raise LinkRefusedError if no version or codec is shared."""
     version = next((v for v in abilities.versions if v in asked.versions), None)
     if version is None:
         raise LinkRefusedError(
-            "no version of the transport in common",
-            why=f"asked for {_numbers(asked.versions)}, this node speaks "
-            f"{_numbers(abilities.versions)}",
-            remedy="see dwcp.amst.protocol on both nodes",
+            "no common transport protocol version",
+            why=f"the initiator offered {_numbers(asked.versions)}, the acceptor supports {_numbers(abilities.versions)}",
+            remedy="check dwcp.amst.protocol on both nodes",
             key="dwcp.amst.protocol",
         )
     codecs = [codec for codec in abilities.codecs if codec in asked.codecs]
     if not codecs:
-        raise LinkRefusedError("no codec in common")
+        raise LinkRefusedError("the nodes have no codec in common")
     movers = [transport for transport in abilities.movers if transport in asked.movers] or ["tcp"]
     encryption = _encrypts(asked.encryption, asked.mode, abilities.encryption, abilities.mode)
     return LinkAnswer(
@@ -240,52 +235,47 @@ def answer(asked: LinkAsk, abilities: Abilities, *, port: int) -> LinkAnswer:
 def _reductions(
     asked: LinkAsk, abilities: Abilities, version: int, encryption: bool
 ) -> Iterator[str]:
-    """What either node gets less of than it wanted. Both are told, so "asking" and "answering" and
-    never "this" and "the other"."""
+    """Yield a description of each negotiated downgrade, worded for display on both nodes."""
     if version < max(asked.versions):
-        yield f"version {version}: the answering node speaks no newer one"
+        yield f"version {version}: the acceptor supports no newer version"
     elif version < max(abilities.versions):
-        yield f"version {version}: the asking node speaks no newer one"
+        yield f"version {version}: the initiator supports no newer version"
     if encryption and not (asked.encryption and abilities.encryption):
         if asked.encryption or abilities.encryption:
-            side = "asking" if asked.encryption else "answering"
-            yield f"encrypted: the {side} node wants it"
+            side = "initiator" if asked.encryption else "acceptor"
+            yield f"encrypted: the {side} requires encryption"
         else:
-            side = "asking" if asked.mode != DATACENTER else "answering"
-            yield f"encrypted: the {side} node is not in datacenter mode"
+            side = "initiator" if asked.mode != DATACENTER else "acceptor"
+            yield f"encrypted: the {side} is not in datacenter mode"
     for transport in sorted({*asked.movers, *abilities.movers} - {"tcp"}):
         if transport not in abilities.movers and transport in KNOWN_TRANSPORTS:
-            yield f"no {transport}: the answering node has none"
+            yield f"no {transport}: unavailable on the acceptor"
         elif transport not in asked.movers:
-            yield f"no {transport}: the asking node has none"
+            yield f"no {transport}: unavailable on the initiator"
     for what, asks, answers in (
         ("streams", asked.max_streams, abilities.max_streams),
-        ("bytes a chunk", asked.chunk_bytes, abilities.chunk_bytes),
+        ("bytes per chunk", asked.chunk_bytes, abilities.chunk_bytes),
     ):
         if asks != answers:
-            side = "asking" if asks < answers else "answering"
-            yield f"at most {min(asks, answers)} {what}: the {side} node's limit"
+            side = "initiator" if asks < answers else "acceptor"
+            yield f"at most {min(asks, answers)} {what}: the {side}'s limit"
 
 
 def agreed_by_asker(asked: LinkAsk, answered: LinkAnswer) -> Agreement:
-    """Hold the answer against what was asked.
-
-    Raises:
-      LinkRefusedError: it is not an answer to that.
-    """
+    """Validate a link response against its request; raise LinkRefusedError on a mismatch."""
     fault = ""
     if answered.version not in asked.versions:
-        fault = f"it chose version {answered.version}"
+        fault = f"the peer chose version {answered.version}, which was not offered"
     elif not answered.encryption and (asked.encryption or asked.mode != DATACENTER):
-        fault = "it left the encryption out"
+        fault = "the peer disabled encryption"
     elif answered.chunk_bytes > asked.chunk_bytes or answered.max_streams > asked.max_streams:
-        fault = "it allowed itself more than was asked for"
+        fault = "the peer exceeded the requested chunk size or stream count"
     elif not set(answered.codecs) <= set(asked.codecs):
-        fault = "it chose a codec that was not offered"
+        fault = "the peer chose a codec that was not offered"
     elif not set(answered.movers) <= {*asked.movers, "tcp"}:
-        fault = "it chose a transport that was not offered"
+        fault = "the peer chose a transport that was not offered"
     if fault:
-        raise LinkRefusedError("the other node's answer does not fit what was asked", why=fault)
+        raise LinkRefusedError("the peer's link response does not match the request", why=fault)
     return _agreement(
         asked, answered, answered.window_bytes, asked.window_bytes, answered.congestion
     )
@@ -314,7 +304,7 @@ def _agreement(
 
 
 def first_streams(wanted: int, mode: str, *, same_host: bool) -> int:
-    """How many connections a link starts with: *wanted*, or with 0 what suits the path's *mode*."""
+    """Return a link's initial stream count: *configured*, or if 0 a default for *mode*."""
     if wanted:
         return wanted
     if same_host:
@@ -323,7 +313,7 @@ def first_streams(wanted: int, mode: str, *, same_host: bool) -> int:
 
 
 def _encrypts(asks: bool, asker_mode: str, answers: bool, answerer_mode: str) -> bool:
-    """Encryption is left out only if both nodes turn it off and both are in datacenter mode."""
+    """Return whether to encrypt: always, unless both nodes disable it in datacenter mode."""
     both_off = not asks and not answers
     return not (both_off and asker_mode == answerer_mode == DATACENTER)
 
@@ -336,8 +326,10 @@ def _numbers(versions: Any) -> str:
 
 
 def link_secret(asked: LinkAsk, answered: LinkAnswer) -> bytearray:
-    """HKDF-Extract (RFC 5869) of both random values, salted with what was said. 32 bytes, which the
-    caller wipes with :func:`wipe`."""
+    """Derive the link's 32-byte secret, which the caller must :func:`wipe`.
+
+    HKDF-Extract (RFC 5869) of both nonces, salted with a hash of the request and response.
+    """
     salt = hashlib.sha256(pack(asked) + pack(answered)).digest()
     material = bytearray(asked.random + answered.random)
     try:
@@ -347,9 +339,10 @@ def link_secret(asked: LinkAsk, answered: LinkAnswer) -> bytearray:
 
 
 def link_context(link_id: bytes, asker: str, answerer: str) -> bytes:
-    """SHA-256 over the link's id and the two nodes' ids, in the order of asking. The ids are what
-    the certificates of the session were issued for; the certificates themselves would change with
-    each renewal, in the middle of a link."""
+    """Return the key derivation context: SHA-256 of the link id and both node ids.
+
+    Node ids are used rather than certificates, which can be renewed while a link is open.
+    """
     return hashlib.sha256(link_id + asker.encode() + b"\0" + answerer.encode()).digest()
 
 

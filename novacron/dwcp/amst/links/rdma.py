@@ -20,22 +20,19 @@ from novacron.network.session import PeerSession
 logger = logging.getLogger("novacron.dwcp")
 
 SLAB_BYTES: Final = 16 * 1024 * 1024
-"""Registered memory in each direction of a channel: enough to keep a fast link busy while a frame is
-sealed, little enough to be locked quickly."""
+"""Registered memory per channel direction: fills a fast link, yet is quick to lock."""
 MOST_SLOTS: Final = 32
 LEAST_SLOTS: Final = 4
 PAGE: Final = 4096
 OPEN_TIMEOUT: Final = 5.0
-"""A device in trouble may hold its driver for long; the node does not wait for it."""
+"""A faulty device can block in its driver for a long time."""
 ASK_TIMEOUT: Final = 15.0
-"""Seconds for the other node to open its end of a channel."""
 WATCH_EVERY: Final = 1.0
 LOOK_AGAIN: Final = 10.0
-"""Seconds between looks for a device after one was lost."""
 
 
 class Rdma:
-    """The node's RDMA device. :meth:`run` never fails: what is not there is said in :attr:`why`."""
+    """The node's RDMA device. :meth:`run` never fails; :attr:`why` explains unavailability."""
 
     def __init__(self, *, wanted: bool, device: str | None) -> None:
         self._wanted = wanted
@@ -43,7 +40,7 @@ class Rdma:
         self._device: Device | None = None
         self._opening = 0
         self._running = trio.CancelScope()
-        self.why = "not looked for yet" if wanted else "dwcp.amst.rdma is off"
+        self.why = "RDMA has not been probed yet" if wanted else "dwcp.amst.rdma is off"
 
     @property
     def usable(self) -> bool:
@@ -54,8 +51,11 @@ class Rdma:
         return self._device.name if self._device is not None else ""
 
     async def run(self) -> None:
-        """Open the device, and close it when it is removed: some drivers block the removal until then.
-        Returns if there is no device to begin with, and after :meth:`aclose`."""
+        """Open the RDMA device, close it when it is removed, and reopen it when it returns.
+
+        Some drivers block removal until the close. Returns if no device exists, or on
+        :meth:`aclose`.
+        """
         with self._running:
             await self._open()
             while (device := self._device) is not None:
@@ -67,7 +67,7 @@ class Rdma:
     async def _open(self) -> None:
         if not self._wanted:
             return
-        self.why = f"the device did not answer within {OPEN_TIMEOUT:g} s"
+        self.why = f"the RDMA device did not respond within {OPEN_TIMEOUT:g} s"
         with trio.move_on_after(OPEN_TIMEOUT):
             try:
                 self._device = await self._open_device()
@@ -76,14 +76,13 @@ class Rdma:
                 self.why = exc.why or exc.what
         if self._device_name is not None and self._device is None:
             logger.warning(
-                "RDMA device %s cannot be used, TCP is: %s",
+                "cannot use RDMA device %s, falling back to TCP: %s",
                 self._device_name,
                 self.why,
                 extra={"key": "dwcp.amst.rdma_device"},
             )
 
     async def _open_again(self) -> None:
-        """The one that was lost, or another."""
         with trio.move_on_after(OPEN_TIMEOUT):
             try:
                 self._device = await self._open_device()
@@ -91,20 +90,20 @@ class Rdma:
                 return
         if self._device is not None:
             self.why = ""
-            logger.info("RDMA device %s can be used", self._device.name)
+            logger.info("RDMA device %s is available", self._device.name)
 
     async def _open_device(self) -> Device:
         name = self._device_name or ""
         return await trio.to_thread.run_sync(native.open_device, name, abandon_on_cancel=True)
 
     async def _watch(self, device: Device) -> None:
-        while not device.lost:  # noqa: ASYNC110 - nothing else says so
+        while not device.lost:  # noqa: ASYNC110  # removal has no notification
             await trio.sleep(WATCH_EVERY)
         self.why = f"device {device.name} was removed or failed"
         await self._close()
 
     async def _close(self) -> None:
-        """Channels of the engine may outlive this; those that are being agreed on are waited for."""
+        """Close the RDMA device after pending channels; the engine's channels may outlive it."""
         device, self._device = self._device, None
         if device is None:
             return
@@ -114,15 +113,15 @@ class Rdma:
             await trio.to_thread.run_sync(device.close)
 
     async def open_channel(self, chunk_bytes: int) -> Channel:
-        """A channel whose slots hold a frame of *chunk_bytes* of content; the caller closes it.
+        """Open an RDMA channel sized for chunks of *chunk_bytes*; the caller must close it.
 
         Raises:
-          DwcpUnavailableError: there is no device, or not any more.
-          NativeError: so much memory may not be locked, or the device refused.
+          DwcpUnavailableError: no RDMA device is available.
+          NativeError: the locked memory limit is too low, or the device refused.
         """
         device = self._device
         if device is None:
-            raise DwcpUnavailableError("no RDMA", why=self.why)
+            raise DwcpUnavailableError("RDMA is unavailable", why=self.why)
         frame = HEADER_BYTES + chunk_bytes + CHECKSUM_BYTES + TAG_BYTES
         slot_bytes = -(-frame // PAGE) * PAGE
         slots = min(MOST_SLOTS, max(LEAST_SLOTS, SLAB_BYTES // slot_bytes))
@@ -133,11 +132,7 @@ class Rdma:
             self._opening -= 1
 
     async def dial(self, session: PeerSession, link: NativeLink, stream_id: int) -> None:
-        """Agree on a channel with the other node, and hand it to *link* as that stream.
-
-        Raises:
-          NovaCronError: RDMA cannot be used with that node.
-        """
+        """Negotiate an RDMA channel with the peer and add it to *link*, or raise NovaCronError."""
         channel = await self.open_channel(link.max_chunk_bytes)
         try:
             ask = RdmaAsk(link=link.link_id, stream=stream_id, offer=offer_of(channel))
@@ -149,13 +144,13 @@ class Rdma:
         link.add_rdma(channel, stream_id)
 
     async def aclose(self) -> None:
-        """Harmless when repeated."""
+        """Stop watching the RDMA device and close it. Idempotent."""
         self._running.cancel()
         await self._close()
 
 
 async def connect(channel: Channel, offer: RdmaOffer) -> None:
-    """Raises NativeError: the other side's figures make no sense, or the kernel refused."""
+    """Connect an RDMA channel to the peer's queue pair; raise NativeError on failure."""
     await trio.to_thread.run_sync(channel.connect, Peer(**offer._asdict()))
 
 

@@ -1,9 +1,8 @@
-"""The links of a node, at most one with each other node.
+"""The registry of a node's links, at most one per peer.
 
-The node that needs a link first asks for it. It dials the connections and decides how many there
-are; both may send. A link outlives the loss of any connection, and of all for a while; it ends when
-nothing moves on it any more, when no connection could be had for too long, or when the other node says
-so or asks for a new one, which only a node that lost the old one does.
+The node that first needs a link is its initiator: it dials the connections and chooses their
+number. Both ends may send. A link ends when it is idle, when it has had no connection for too long,
+or when the peer closes it or requests a new one (having lost the old one).
 """
 
 from __future__ import annotations
@@ -51,20 +50,17 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.dwcp")
 
 ASK_TIMEOUT: Final = 15.0
-"""Seconds for the other node to answer an ask."""
 CROSSING: Final = 2.0
-"""Seconds in which an ask of the other node may have been sent before it knew of this one's link."""
+"""For this long after a link opens, a request from the peer counts as a simultaneous open."""
 CONFLICT_WAIT: Final = 5.0
-"""Seconds for the other node's link, whose ask stands."""
+"""How long to wait for the peer's link after losing a simultaneous open."""
 NODE_ID_LENGTH: Final = 36
 SAME_HOST_BPS: Final = 4 << 30
-"""What a link on one host is expected to take, in bytes a second, until it was measured: memory."""
+"""The assumed bandwidth of a same-host link until it is measured."""
 CLOSE_TIMEOUT: Final = 1.0
-"""For telling it that a link is closed, which it would find out anyway."""
+"""Short, because the peer detects a closed link anyway."""
 CHECK_EVERY: Final = 1.0
-"""Seconds between checks that there is a session with the peer of every link."""
 RECONNECT_PAUSE: Final = 2.0
-"""Seconds from a failure to reach such a peer to the next attempt."""
 
 
 class LinkEntry(Record):
@@ -73,13 +69,13 @@ class LinkEntry(Record):
     agreement: Agreement
     supervisor: Supervisor
     asked: bool
-    """This node asked for the link."""
+    """This node is the initiator."""
     opened_at: float
     ended: trio.Event
 
 
 class Links:
-    """Made, started with :meth:`start` and ended with :meth:`aclose` by the component."""
+    """Opens, tracks and closes the node's links to its peers."""
 
     def __init__(
         self,
@@ -98,10 +94,12 @@ class Links:
         mode_of: Callable[[str], str] | None = None,
         acp: AcpSettings | None = None,
     ) -> None:
-        """Args:
-        acp: None: what links send is not paced.
-        mode: ``dwcp.mode``. Only the configured mode can turn encryption off, never a measured one.
-        mode_of: The present mode of the path to a peer; it chooses the first number of streams.
+        """Create the link registry.
+
+        Args:
+          acp: None disables pacing.
+          mode: ``dwcp.mode``. Only the configured mode can disable encryption, not a measured one.
+          mode_of: Returns the current mode of a peer's path, which sets the initial stream count.
         """
         self._network = network
         self._settings = settings
@@ -120,7 +118,7 @@ class Links:
             max_streams=settings.streams_max,
             chunk_bytes=settings.chunk_bytes,
             window_bytes=settings.window_bytes,
-            # Guests travel in byte streams, which stay encrypted where files do not.
+            # Byte streams carry guest state, so they stay encrypted even when files are not.
             codecs=codecs if settings.encryption == "on" else (*codecs, "sealed"),
         )
         self._by_peer: dict[str, LinkEntry] = {}
@@ -131,13 +129,13 @@ class Links:
         self._port = 0
         self._closed = False
 
-    # For those who move something -------------------------------------------------------------
+    # Lookup -----------------------------------------------------------------------------------
 
     async def session_with(self, node: str) -> PeerSession:
-        """The session with *node*: an id, a unique prefix of one, or ``host:port``.
+        """Return a session with *node*: an id, a unique id prefix, or ``host:port``.
 
         Raises:
-          PeerUnreachableError: there is none with that node now; there may be later.
+          PeerUnreachableError: the node is currently unreachable.
           NetworkError: see :meth:`novacron.network.Network.reach`.
         """
         try:
@@ -147,24 +145,24 @@ class Links:
             if len(node) != NODE_ID_LENGTH:
                 raise
             if address is None:
-                # A whole id is not mistyped: it is a node that is not here at the moment.
+                # A full id is unlikely to be a typo, so treat the node as unreachable.
                 raise PeerUnreachableError(f"no session with node {node}", why=exc.why) from exc
         session = await self._network.reach(address)
         if session.node_id != node:
             raise PeerUnreachableError(
                 f"no session with node {node}",
-                why=f"where it was last, at {address}, is node {session.node_id} now",
+                why=f"its last known address {address} now belongs to node {session.node_id}",
             )
         return session
 
     async def link_to(self, node: str) -> Link:
-        """The link with *node*, agreed on now if there is none. It stays this registry's.
+        """Return the link to *node*, negotiating one if needed; the registry owns it.
 
         Raises:
           NetworkError: the node cannot be reached.
-          LinkRefusedError: it does not want a link.
-          PeerUnreachableError: it did not answer.
-          LimitError: there are ``dwcp.amst.max_links`` already.
+          LinkRefusedError: the node refused the link.
+          PeerUnreachableError: the node did not respond.
+          LimitError: ``dwcp.amst.max_links`` is reached.
         """
         session = await self.session_with(node)
         peer = session.node_id
@@ -182,12 +180,12 @@ class Links:
         return await (await self._ask(session)).supervisor.ready()
 
     def find(self, link_id: bytes) -> Link | None:
-        """The link of that id, while it is open."""
+        """Return the open link with this id, or None."""
         entry = self._by_id.get(link_id)
         return entry.supervisor.link if entry is not None else None
 
     def accept(self, fd: int, host: str, link_id: bytes, stream_id: int) -> None:
-        """A connection to the data listener that says it is that stream."""
+        """Set the congestion control of a connection accepted for a link's stream."""
         entry = self._by_id.get(link_id)
         if entry is not None and isinstance(entry.supervisor, NativeSupervisor):
             entry.supervisor.accept(fd, host, stream_id)
@@ -198,10 +196,10 @@ class Links:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    # Life ------------------------------------------------------------------------------------
+    # Lifecycle -------------------------------------------------------------------------------
 
     async def start(self, nursery: trio.Nursery, port: int) -> None:
-        """From now on other nodes may ask for links, to the data listener on *port*."""
+        """Start accepting link requests, advertising the data listener on *port*."""
         await trio.to_thread.run_sync(self._book.load)
         self._nursery = nursery
         self._port = port
@@ -211,12 +209,14 @@ class Links:
         nursery.start_soon(self._watch_sessions, nursery)
 
     async def aclose(self) -> None:
-        """End every link. Harmless when repeated."""
+        """Close every link. Idempotent."""
         self._closed = True
         for method in ("amst.link", "amst.close", "amst.rdma"):
             self._network.remove_handler(method)
         for entry in list(self._by_id.values()):
-            entry.supervisor.end(LinkLostError("the link was closed", why="the node stops"))
+            entry.supervisor.end(
+                LinkLostError("the link was closed", why="the node is shutting down")
+            )
         for entry in list(self._by_id.values()):
             await entry.ended.wait()
 
@@ -236,7 +236,7 @@ class Links:
                 "rdma": {
                     "wanted": self._settings.rdma,
                     "got": "off",
-                    "why": "protocol version 1 has none",
+                    "why": "protocol version 1 does not support RDMA",
                 },
                 **entry.supervisor.statistics(),
             }
@@ -246,7 +246,7 @@ class Links:
     # Negotiation -------------------------------------------------------------------------------
 
     def _current(self, entry: LinkEntry, session: PeerSession) -> bool:
-        """Whether the other node has not restarted since the link was opened."""
+        """Return whether the peer has not restarted since the link was opened."""
         return session.peer is None or entry.boot_id == session.peer.boot_id
 
     async def _ask(self, session: PeerSession) -> LinkEntry:
@@ -271,8 +271,7 @@ class Links:
         return entry
 
     async def _their_link(self, session: PeerSession, refusal: NetworkError) -> LinkEntry | None:
-        """The link the other node asked for at the same time, where that is why it refused this
-        node's ask. The refusal may be here before its own ask is."""
+        """Wait for the peer's link if *refusal* reports a simultaneous open; else return None."""
         if refusal.why != CONFLICT:
             return None
         with trio.move_on_after(CONFLICT_WAIT):
@@ -284,8 +283,7 @@ class Links:
         return None
 
     def _crosses(self, session: PeerSession, old: LinkEntry | None) -> bool:
-        """Whether the other node sent its ask when this one's was on the way or just answered. The
-        node with the smaller id has its way, as with sessions."""
+        """Return whether both nodes requested a link at once and this node (lower id) wins."""
         peer = session.node_id
         if self._node_id > peer:
             return False
@@ -300,14 +298,12 @@ class Links:
         asked = unpack(LinkAsk, body)
         peer = session.node_id
         if self._closed:
-            raise LinkRefusedError("the node stops")
+            raise LinkRefusedError("the node is shutting down")
         old = self._by_peer.get(peer)
         if self._crosses(session, old):
-            raise LinkConflictError(CONFLICT, why="this one's ask stands")
+            raise LinkConflictError(CONFLICT, why="the request of the node with the lower id wins")
         if old is not None:
-            old.supervisor.end(
-                LinkLostError("the link was lost", why="the other node opened a new one")
-            )
+            old.supervisor.end(LinkLostError("the link was lost", why="the peer opened a new link"))
             await old.ended.wait()
         self._check_room()
         answered = negotiation.answer(
@@ -318,7 +314,7 @@ class Links:
         return pack(answered)
 
     def _abilities_for(self, session: PeerSession, asked: str | None = None) -> Abilities:
-        """*asked*: the congestion control that the other end uses, where it asked."""
+        """Return the capabilities to offer a peer; *asked* is its congestion control, if known."""
         peer, host = session.node_id, data_host(session)
         able = self._abilities._replace(
             congestion=self._congestion.classify(peer, host).congestion
@@ -330,8 +326,8 @@ class Links:
     def _check_room(self) -> None:
         if len(self._by_id) >= self._settings.max_links:
             raise LinkRefusedError(
-                "no room for another link",
-                why=f"there are {len(self._by_id)} already",
+                "too many links",
+                why=f"{len(self._by_id)} links are already open",
                 key="dwcp.amst.max_links",
             )
 
@@ -364,7 +360,7 @@ class Links:
         LINKS_OPENED.inc(str(agreement.version), "initiator" if initiator else "acceptor")
         self._count()
         logger.info(
-            "link with %s: version %d, %s",
+            "opened a link to %s: version %d, %s",
             peer,
             agreement.version,
             "encrypted" if version_1 or agreement.encryption else "not encrypted",
@@ -377,7 +373,7 @@ class Links:
             try:
                 await trio.to_thread.run_sync(self._book.save)
             except OSError as exc:
-                logger.warning("the address of node %s cannot be kept: %s", peer, exc)
+                logger.warning("cannot save the address of node %s: %s", peer, exc)
         return entry
 
     def _open_v3(
@@ -391,7 +387,7 @@ class Links:
         initiator: bool,
     ) -> Supervisor:
         if self._engine is None:
-            raise DwcpUnavailableError("this node speaks protocol version 1 only")
+            raise DwcpUnavailableError("this node supports only protocol version 1")
         asker, answerer = (self._node_id, peer) if initiator else (peer, self._node_id)
         secret = negotiation.link_secret(asked, answered)
         try:
@@ -428,7 +424,7 @@ class Links:
             acp=self._acp,
             peer_congestion=agreement.congestion,
             dial_rdma=dial_rdma if "rdma" in agreement.movers else None,
-            rdma_why=self._rdma.why or "the other node has none",
+            rdma_why=self._rdma.why or "the peer has no RDMA device",
         )
 
     async def _answer_rdma(self, session: PeerSession, body: bytes) -> bytes:
@@ -438,7 +434,7 @@ class Links:
             entry.supervisor if entry is not None and entry.peer == session.node_id else None
         )
         if not isinstance(supervisor, NativeSupervisor):
-            raise LinkRefusedError("there is no such link")
+            raise LinkRefusedError("link not found")
         try:
             channel = await self._rdma.open_channel(supervisor.link.max_chunk_bytes)
             try:
@@ -473,8 +469,10 @@ class Links:
         await self._send_close(entry, str(reason))
 
     async def _watch_sessions(self, nursery: trio.Nursery) -> None:
-        """End a link as soon as its peer has restarted, so that transfers need not wait for a timeout.
-        Only a session reveals a restart, and nothing else reconnects to a peer that is not a seed."""
+        """End links whose peer has restarted, so that transfers need not wait for a timeout.
+
+        Only a session reveals a restart, and nothing else reconnects to a peer that is not a seed.
+        """
         reconnecting: set[str] = set()
 
         async def reconnect(peer: str) -> None:
@@ -495,7 +493,7 @@ class Links:
                     entry.supervisor.end(_started_again())
 
     def expel(self, peer: str, error: NovaCronError) -> None:
-        """End the link with a node that is not to be served any more."""
+        """End the link to a peer that is no longer authorized."""
         entry = self._by_peer.get(peer)
         if entry is not None:
             entry.supervisor.end(LinkLostError("the link was closed", why=str(error)))
@@ -508,14 +506,14 @@ class Links:
             message = LinkClose(link=entry.agreement.link_id, why=why[:200])
             await session.request("amst.close", pack(message), within=CLOSE_TIMEOUT)
         except NovaCronError:
-            return  # it notices by itself
+            return  # the peer will detect the close
 
     async def _answer_close(self, session: PeerSession, body: bytes) -> bytes:
         message = unpack(LinkClose, body)
         entry = self._by_id.get(message.link)
         if entry is not None and entry.peer == session.node_id:
             entry.supervisor.heard_close = True
-            entry.supervisor.end(LinkLostError("the other node closed the link", why=message.why))
+            entry.supervisor.end(LinkLostError("the peer closed the link", why=message.why))
         return b""
 
     def _count(self) -> None:
@@ -525,18 +523,18 @@ class Links:
 
 
 def _no_link(peer: str, exc: NetworkError) -> DwcpError:
-    """The error for a link request that failed with *exc*."""
+    """Map a failed link request to a DWCP error."""
     status = getattr(exc, "status", None)
     if status == 1:  # STATUS_UNKNOWN_METHOD
         return LinkRefusedError(
-            f"node {peer} does not move data",
-            why="its DWCP component does not run",
-            remedy="see `novacron components` there",
+            f"node {peer} does not accept data transfers",
+            why="its DWCP component is not running",
+            remedy="run `novacron components` on that node",
         )
     if status is not None:
-        return LinkRefusedError(f"node {peer} does not want a link", why=exc.why)
-    return PeerUnreachableError(f"no link with node {peer}", why=str(exc))
+        return LinkRefusedError(f"node {peer} refused the link", why=exc.why)
+    return PeerUnreachableError(f"cannot open a link to node {peer}", why=str(exc))
 
 
 def _started_again() -> LinkLostError:
-    return LinkLostError("the link was lost", why="the other node was started again")
+    return LinkLostError("the link was lost", why="the peer restarted")
