@@ -1,11 +1,9 @@
-"""How many streams a link should have: decided from what was measured, without I/O or a clock.
+"""Tunes a link's stream count from measured goodput. Pure.
 
-The only thing more streams are good for is goodput. So each change is a trial: it stays if the goodput
-shows that it was worth it, and is taken back and remembered if it did not. More are tried first; where
-they bring nothing fewer are tried at once, because every stream takes its share of a queue that others
-wait in as well. When neither helps the number rests until the memory of that fades or the path changes.
-Where nothing could be gained anyway (the source, a limit, the pace or the receiver's window holds the link)
-nothing is tried.
+Each change is a trial: it is kept if goodput justifies it, otherwise reverted and remembered. More
+streams are tried first, then fewer, because every stream takes a share of the path's queue. If
+neither helps, the count stays until the failures expire or the path changes. No trial runs while
+the source, a rate limit, pacing or the receive window is the bottleneck.
 """
 
 from __future__ import annotations
@@ -18,55 +16,47 @@ from typing import Final
 from novacron.record import Record
 
 GROW_GAIN: Final = 0.10
-"""What more streams have to bring; less is noise, or was bought with queueing."""
+"""Minimum goodput gain from more streams; less is noise or comes from queueing."""
 GROW_SIGMAS: Final = 2
-"""Standard deviations by which a gain has to be beyond doubt before it is believed at once. All other
-early verdicts need one: what they can get wrong is put right within the next trials."""
+"""Standard deviations needed to accept growth early; other early results need only one."""
 SHRINK_LOSS: Final = 0.05
-"""What fewer may cost, however many steps down it took."""
+"""Maximum total goodput loss from removing streams."""
 LINEAR: Final = 0.8
-"""A gain of this share of what the added streams could bring shows that each is held by itself (by a
-policer, its window or loss): the next step is four times as many. By doubling alone 256 streams are
-too far from 8 to be reached within five seconds on a path of 80 ms."""
+"""A gain this close to linear means each stream is limited on its own (policer, window, loss), so
+the next step quadruples. Doubling cannot get from 8 to 256 streams in 5 s at 80 ms RTT."""
 FORGET_AFTER: Final = 30.0
-"""Seconds a number that failed is not tried again; a path does not change much faster. Twice as long
-each time it fails again, up to :data:`LONGEST_MEMORY`: a trial of too few streams costs goodput."""
+"""How long a failed count is not retried; doubles with each failure, since trials cost goodput."""
 LONGEST_MEMORY: Final = 240.0
 QUEUE_MEMORY: Final = 2
-"""Times as long for a number that failed while there was a queue: the path was full."""
+"""Back-off multiplier for a count that failed with a queue on the path."""
 SHORT_MEMORY: Final = 10.0
-"""Seconds for a verdict that is in doubt: something else held the link meanwhile, or the gain was small
-enough to be noise after all."""
+"""Back-off for a doubtful result: another bottleneck, or a gain that may be noise."""
 BOUND_SHARE: Final = 0.5
-"""Share of the streams' time spent waiting for something, above which that something is the bottleneck."""
+"""Fraction of stream time spent waiting on something that makes it the bottleneck."""
 QUEUE_RATIO: Final = 2.5
-"""Smoothed over least round trip above which there is a queue worth worrying about."""
+"""Ratio of smoothed to minimum RTT that indicates a significant queue."""
 STANDING_QUEUE: Final = 0.01
-"""Seconds of waiting that a busy host does not explain."""
+"""Queueing delay that a busy host does not explain."""
 THIN_BPS: Final = 1 << 19
-"""Bytes a second of a stream that takes seconds for one chunk."""
+"""A stream slower than this takes seconds per chunk."""
 SETTLE: Final = 1
-"""Intervals after a change that are not counted: connections are made and find their rate."""
+"""Intervals ignored after a change, while connections open and ramp up."""
 SETTLE_LIMIT: Final = 8
-"""Intervals that are waited for the number of streams to be what was asked for."""
+"""Maximum wait for the stream count to reach the target."""
 MEASURE: Final = 2
-"""Intervals that are counted, at least; more while the goodput still rises or cannot be told from
-noise."""
+"""Minimum length of a measurement; extended while goodput is rising or noisy."""
 MEASURE_LIMIT: Final = 12
-"""Intervals after which a trial is judged by what there is."""
 RISING: Final = 0.03
-"""Growth within a measurement that is taken for streams still finding their rate."""
+"""Goodput growth within a measurement that means streams are still ramping up."""
 FIRST_NOISE: Final = 0.1
-"""Standard deviation of an interval's goodput, relative to it, before any was measured."""
+"""Initial relative standard deviation of an interval's goodput."""
 NOISE_WEIGHT: Final = 0.2
-"""Weight of the newest interval in the noise."""
+"""Weight of the newest interval in the noise estimate."""
 SHORTEST: Final = 0.01
-"""Seconds of an interval that says anything."""
 OTHER_PATH: Final = 1.5
-"""A goodput so many times larger or smaller, with the same streams, is another path: what was learned
-about the old one is forgotten."""
+"""A goodput change by this factor at a constant stream count means a new path: history is reset."""
 OTHER_NOISE: Final = 4
-"""And by at least so many standard deviations."""
+"""The change must also exceed this many standard deviations."""
 HISTORY: Final = 64
 
 
@@ -81,26 +71,24 @@ class Reason(enum.StrEnum):
 
 
 class Sample(Record):
-    """One interval of a link. All but *streams* are of that interval alone."""
+    """A link's measurements over one interval."""
 
     seconds: float
-    """Its length."""
     moved_bytes: int
-    """What the network took from this end and gave to it; not what waits in a socket's buffer. Whole
-    chunks would be too coarse: a slow stream acknowledges one in many intervals."""
+    """Bytes sent and received on the wire, excluding socket buffers; chunks would be too coarse."""
     streams: int
-    """Open at its end."""
+    """Streams open at the end of the interval."""
     starved_share: float
-    """Share of the streams' time, 0 to 1: ready, and nothing to send."""
+    """Fraction of stream time spent with nothing to send."""
     limited_share: float
-    """Ready, and held by a rate limit."""
+    """Fraction spent blocked by a rate limit."""
     window_share: float
-    """Ready, and the receiver's window was full."""
+    """Fraction spent blocked by the receive window."""
     smoothed_rtt: float
-    """Seconds, the median of the streams; 0 where it is not known."""
+    """The median over the streams, in seconds; 0 if unknown."""
     least_rtt: float
     paced: bool = False
-    """The queue controller held the link: the path is full, or left to others."""
+    """Pacing limited the link: the path is full or contested."""
 
 
 class Decision(Record):
@@ -109,24 +97,22 @@ class Decision(Record):
     target: int
     reason: Reason
     goodput_bps: float
-    """Bytes a second that it was judged by; 0 at the start."""
+    """The goodput behind the decision, in bytes per second; 0 at the start."""
     why: str
-    """The reason as a sentence."""
 
 
 class _Measurement:
-    """Intervals with the same number of streams."""
+    """Consecutive intervals at the same stream count."""
 
     def __init__(self) -> None:
         self.intervals = 0
-        """With those in which it settled."""
+        """Includes the settling intervals."""
         self.rates: deque[float] = deque(maxlen=MEASURE_LIMIT)
         self.bounds: deque[str] = deque(maxlen=MEASURE_LIMIT)
 
     @property
     def counted(self) -> int:
-        """The newest half, so that the time in which streams found their rate weighs less, the longer
-        it is measured."""
+        """The number of intervals to average: the newest half, which discounts the ramp-up."""
         return max(MEASURE, len(self.rates) // 2)
 
     def goodput(self) -> float:
@@ -139,19 +125,19 @@ class _Measurement:
         return half > 0 and sum(rates[-half:]) > sum(rates[:half]) * (1 + max(RISING, noise))
 
     def bound(self) -> str:
-        """What held the link for most of the time; empty where it was the network."""
+        """Return the predominant bottleneck, or "" if it was the network."""
         newest = list(self.bounds)[-self.counted :]
         bound = [what for what in newest if what]
         return bound[-1] if len(bound) * 2 > len(newest) else ""
 
 
 class _Failure:
-    """A number of streams that is not to be tried."""
+    """A stream count that must not be retried yet."""
 
     def __init__(self, until: float, goodput: float) -> None:
         self.until = until
         self.goodput = goodput
-        """What it moved; where the present number moves much less, it deserves another trial."""
+        """The goodput it achieved; it is retried if the current count does much worse."""
 
 
 class _Trial:
@@ -164,7 +150,7 @@ class _Trial:
 
 
 class Controller:
-    """Give it each interval with :meth:`observe`; it answers with the number to aim at."""
+    """Chooses a link's stream count; call :meth:`observe` each interval."""
 
     def __init__(self, *, minimum: int, maximum: int, start: int) -> None:
         self.minimum = minimum
@@ -172,22 +158,20 @@ class Controller:
         self.target = min(max(start, minimum), maximum)
         self.history: deque[Decision] = deque(maxlen=HISTORY)
         self.bound_by = ""
-        """What held the link in the last interval: ``source``, ``rate``, ``pace``,
-        ``receiver`` or nothing."""
+        """The last interval's bottleneck: ``source``, ``rate``, ``pace``, ``receiver`` or ""."""
         self._now = 0.0
         self._failed: dict[int, _Failure] = {}
         self._failures: dict[int, int] = {}
-        """How often each failed in succession."""
+        """Consecutive failures by stream count."""
         self._trial: _Trial | None = None
         self._measured = _Measurement()
         self._noise = FIRST_NOISE
         self._linear = False
         self._anchor = 0.0
-        """Goodput before the first step down after the last step up; 0 where there was none. Each
-        step is held against it, so that several small losses cannot add up."""
+        """Goodput before a series of reductions, so small losses cannot add up; 0 if none."""
         self._resting = 0.0
-        """Goodput when there was nothing more to try; 0 while there is."""
-        self._record(Reason.START, 0.0, f"a link begins with {self.target}")
+        """Goodput when tuning converged; 0 while it has not."""
+        self._record(Reason.START, 0.0, f"initial stream count is {self.target}")
 
     def observe(self, sample: Sample) -> int:
         self._now += sample.seconds
@@ -195,7 +179,7 @@ class Controller:
         measured = self._measured
         measured.intervals += 1
         if sample.streams == 0 or sample.seconds < SHORTEST:
-            self._measured = _Measurement()  # what comes after a loss of all has to settle again
+            self._measured = _Measurement()  # settle again after losing all streams
         elif measured.intervals > SETTLE and (
             sample.streams == self.target or measured.intervals > SETTLE_LIMIT
         ):
@@ -213,7 +197,7 @@ class Controller:
         if measured.rates and not measured.rises(self._noise):
             last = measured.rates[-1]
             if rate + last > 0:
-                # Half the squared difference of two estimates their variance, whatever their mean.
+                # Half the squared difference of two samples estimates their variance.
                 variance = (rate - last) ** 2 / 2 / ((rate + last) / 2) ** 2
                 self._noise = sqrt(
                     (1 - NOISE_WEIGHT) * self._noise**2 + NOISE_WEIGHT * min(variance, 1.0)
@@ -221,7 +205,7 @@ class Controller:
         measured.rates.append(rate)
         measured.bounds.append(self.bound_by)
 
-    # Trying ------------------------------------------------------------------------------------
+    # Trials ------------------------------------------------------------------------------------
 
     def _plan(self, sample: Sample) -> None:
         measured = self._measured
@@ -241,14 +225,14 @@ class Controller:
             self._begin(Reason.GROW, more, goodput, goodput)
         elif fewer < self.target and not self._fails(fewer, self.target - 1):
             if goodput < self._anchor * (1 - SHRINK_LOSS):
-                self._anchor = 0.0  # not for want of streams: with so few it would not have stayed
+                self._anchor = 0.0  # the drop has another cause: this count passed its trial
             self._anchor = self._anchor or goodput
             self._begin(Reason.SHRINK, fewer, self._anchor, goodput)
         elif not self._resting:
             self._resting = goodput
 
     def _more(self, goodput: float) -> int:
-        """How many to try next; the number there is where no larger one promises anything."""
+        """Return the next larger stream count to try, or the current one if none is promising."""
         promising = goodput * (1 + GROW_GAIN + self._noise)
         for factor in (4, 2) if self._linear else (2,):
             more = min(self.target * factor, self.maximum)
@@ -263,12 +247,12 @@ class Controller:
             target,
             kind,
             goodput,
-            "whether more streams move more"
+            "testing whether more streams raise goodput"
             if kind is Reason.GROW
-            else "whether fewer move as much",
+            else "testing whether fewer streams maintain goodput",
         )
 
-    # Judging -----------------------------------------------------------------------------------
+    # Evaluation --------------------------------------------------------------------------------
 
     def _judge(self, trial: _Trial, sample: Sample) -> None:
         verdict = self._verdict(trial)
@@ -277,10 +261,10 @@ class Controller:
         goodput = self._measured.goodput()
         ratio = goodput / trial.baseline
         tried = self.target
-        why = f"{tried} streams move {ratio:.2f} times what {trial.before} did"
+        why = f"{tried} streams reached {ratio:.2f} times the goodput of {trial.before}"
         bound = self._measured.bound()
         if bound:
-            why += f"; the {bound} held the link"
+            why += f"; limited by the {bound}"
         self._trial = None
         if trial.kind is Reason.GROW:
             self._linear = verdict and ratio - 1 >= LINEAR * (tried / trial.before - 1)
@@ -288,13 +272,13 @@ class Controller:
             if trial.kind is Reason.GROW:
                 self._anchor = 0.0
             self._failures.pop(tried, None)
-            # The way back is known to be worse, for a while.
+            # The previous count is worse, so do not retry it for a while.
             sure = self._linear or trial.kind is Reason.SHRINK
             memory = FORGET_AFTER if sure else SHORT_MEMORY
             self._failed[trial.before] = _Failure(self._now + memory, trial.baseline)
             kept = Reason.GROW_KEPT if trial.kind is Reason.GROW else Reason.SHRINK_KEPT
             self._record(kept, goodput, why)
-            # It is measured already, and so the baseline of whatever is tried next.
+            # This measurement is the baseline of the next trial.
             self._plan(sample)
             return
         self._fail(tried, bound, sample)
@@ -302,21 +286,20 @@ class Controller:
         self._change(trial.before, back, goodput, why)
 
     def _verdict(self, trial: _Trial) -> bool | None:
-        """Whether the number stays; None while that cannot be told."""
+        """Return whether to keep the trial's stream count, or None if it is too early to tell."""
         measured = self._measured
         ratio = measured.goodput() / trial.baseline
         grows = trial.kind is Reason.GROW
         threshold = 1 + GROW_GAIN if grows else 1 - SHRINK_LOSS
         if measured.bound():
-            # Streams that wait are as many as needed: fewer are welcome, and more were of no use.
+            # Streams are waiting, so there are enough: accept fewer, and more only if they helped.
             return not grows or ratio >= threshold
         margin = self._noise * sqrt(1 / measured.counted + 1 / trial.counted)
         if ratio - margin * (GROW_SIGMAS if grows else 1) >= threshold:
             return True
         if len(measured.rates) >= MEASURE_LIMIT:
             return ratio >= threshold
-        # One more before it fails: streams may still be finding their rate, while a rate that is
-        # good enough already can only become better.
+        # Fail only after an extra interval: the streams may still be ramping up.
         settled = len(measured.rates) > MEASURE and not measured.rises(self._noise)
         return False if settled and ratio + margin < threshold else None
 
@@ -331,8 +314,7 @@ class Controller:
         self._failed[number] = _Failure(self._now + memory, self._measured.goodput())
 
     def _fails(self, first: int, last: int, promising: float = float("inf")) -> bool:
-        """Whether a number of that range failed: what twice as many did not bring, four times as many
-        will not. One that moved *promising* bytes a second or more does not count."""
+        """Return whether a stream count in this range recently failed with goodput < *promising*."""
         return any(
             first <= number <= last and failure.until > self._now and failure.goodput < promising
             for number, failure in self._failed.items()
@@ -348,8 +330,10 @@ class Controller:
 
 
 def _crowded(sample: Sample, goodput: float) -> bool:
-    """Whether thin streams stand in a queue. Where the rate of such a path wanders, trials succeed by chance,
-    and each stream more puts a chunk in front of whatever is urgent."""
+    """Return whether slow streams sit in a standing queue, so that adding more would harm.
+
+    On such a path trials succeed by chance, and each stream puts a chunk ahead of urgent data.
+    """
     queue = max(QUEUE_RATIO * sample.least_rtt, sample.least_rtt + STANDING_QUEUE)
     return sample.smoothed_rtt > queue and goodput < THIN_BPS * sample.streams
 

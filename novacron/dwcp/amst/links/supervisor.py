@@ -33,53 +33,48 @@ from novacron.errors import DwcpError, NovaCronError
 logger = logging.getLogger("novacron.dwcp")
 
 IDLE_AFTER: Final = 60.0
-"""Seconds without anything on its way after which a link is closed."""
 DIAL_TIMEOUT: Final = 10.0
 DIALS_AT_ONCE: Final = 32
 FIRST_BACKOFF: Final = 0.2
 LAST_BACKOFF: Final = 5.0
 STABLE: Final = 5.0
-"""Seconds a connection has to last for the next one to be dialled without much of a pause."""
+"""A connection that lasts this long resets the dial back-off."""
 SHORTEST_INTERVAL: Final = 0.25
 INTERVAL_ROUND_TRIPS: Final = 4
 MOST_CHOICES: Final = 512
-"""Twice the streams of a link: some greet and are refused, which nobody hears of."""
+"""Twice a link's maximum streams, because refused handshakes are never reported."""
 WIDE: Final = 2
-"""So many times the datacenter's round trip leave no doubt that the path is none."""
+"""An RTT this many times the datacenter threshold is clearly a wide-area path."""
 FALLBACK: Final = "cubic"
-"""Instead of DCTCP, on a live connection."""
-SETTING_UP: Final = "it is being set up"
-NOT_SET_UP: Final = "the other node, which asked for the link, has not set it up"
+"""Replaces DCTCP on an open connection."""
+SETTING_UP: Final = "RDMA setup is in progress"
+NOT_SET_UP: Final = "the initiator has not set up RDMA"
 
 
 class Supervisor(Protocol):
     """Keeps one link alive. The registry runs it once, then closes it."""
 
     heard_close: bool
-    """The other node said that it closed the link."""
+    """The peer reported that it closed the link."""
 
     @property
     def link(self) -> Link | None:
-        """None until there is a connection, where the link is nothing without one."""
+        """The link, or None while a v1 link has no connection yet."""
         ...
 
     @property
     def over(self) -> bool:
-        """Whether :meth:`run` is about to return, or has."""
+        """Whether the link has ended."""
         ...
 
     async def ready(self) -> Link:
-        """The link, when it can be used.
-
-        Raises:
-          DwcpError: it ended before.
-        """
+        """Wait until the link is usable and return it; raise DwcpError if it ends first."""
         ...
 
     def end(self, reason: DwcpError) -> None: ...
 
     async def run(self) -> DwcpError:
-        """Until the link is over; says why."""
+        """Supervise the link until it ends, and return the reason."""
         ...
 
     async def aclose(self) -> None: ...
@@ -88,7 +83,7 @@ class Supervisor(Protocol):
 
 
 class Connector:
-    """Connects to a peer's data port, by whichever address of its name accepts."""
+    """Connects to a peer's data port, trying each address that its name resolves to."""
 
     def __init__(self, host: str, port: int, congestion: Congestion, peer: str) -> None:
         self._host = host
@@ -96,16 +91,12 @@ class Connector:
         self._congestion = congestion
         self._peer = peer
         self._reached: tuple[int, Any] | None = None
-        """The address that took the last connection: the others are tried after it."""
+        """The last address that worked; it is tried first."""
 
     async def connect(self, seconds: float) -> tuple[socket.socket, Choice]:
-        """Each address gets its share of *seconds*.
-
-        Raises:
-          OSError: none took a connection; the reason of the last one.
-        """
+        """Connect within *seconds*, split among the addresses; raise the last OSError on failure."""
         give_up = trio.current_time() + seconds
-        failure = OSError("no connection in time")
+        failure = OSError("connection timed out")
         with trio.move_on_after(seconds):
             found = await trio.socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
             places = list(dict.fromkeys((place[0], place[4]) for place in found))
@@ -150,13 +141,13 @@ class NativeSupervisor:
         acp: AcpSettings | None = None,
         peer_congestion: str = "",
         dial_rdma: Callable[[int], Awaitable[None]] | None = None,
-        rdma_why: str = "not agreed on",
+        rdma_why: str = "RDMA was not negotiated",
     ) -> None:
-        """Args:
-        acp: None: what is sent is not paced.
-        peer_congestion: What the other end said it uses.
-        dial_rdma: Where RDMA was agreed on.
-        rdma_why: Why it was not, otherwise.
+        """Create the supervisor of a native link.
+
+        Args:
+          acp: None disables pacing.
+          dial_rdma: Given if RDMA was negotiated; otherwise *rdma_why* has the reason.
         """
         self.link = link
         self.heard_close = False
@@ -170,21 +161,21 @@ class NativeSupervisor:
         self._choices: dict[int, Choice] = {}
         """The congestion control of each TCP stream, by id."""
         settled = acp or AcpSettings(queue="off")
-        off = "it is on the same host" if self._path().name == SAME_HOST else ""
+        off = "the peer is on the same host" if self._path().name == SAME_HOST else ""
         self._pacer = Pacer(link, settled, off=off)
         self._dial_rdma = dial_rdma
         self._rdma_stream: int | None = None
         if dial_rdma is not None:
             rdma_why = SETTING_UP if initiator else NOT_SET_UP
         self.rdma_why = rdma_why
-        """Why RDMA does not carry; empty while it does."""
+        """Why RDMA is not in use; empty while it is."""
         self._controller = Controller(
             minimum=min(settings.streams_min, max_streams),
             maximum=min(settings.streams_max, max_streams),
             start=start,
         )
         self._open: dict[int, float] = {}
-        """Streams, and since when."""
+        """The time each open stream came up, by id."""
         self._connecting = 0
         self._greeting: set[int] = set()
         self._retiring: set[int] = set()
@@ -202,7 +193,7 @@ class NativeSupervisor:
         return self.link.over
 
     async def ready(self) -> NativeLink:
-        return self.link  # what is given to it waits for its first connection
+        return self.link  # sends are queued until the first connection is up
 
     def end(self, reason: DwcpError) -> None:
         self.link.end(reason)
@@ -258,7 +249,7 @@ class NativeSupervisor:
         }
 
     def _described(self, stream: StreamStatistics) -> dict[str, Any]:
-        """What a stream uses is read back now: it may be another one than at first."""
+        """Return a stream's statistics, with the congestion control that was requested for it."""
         choice = self._choices.get(stream.id)
         return {
             **stream._asdict(),
@@ -267,7 +258,7 @@ class NativeSupervisor:
         }
 
     def _summary(self) -> dict[str, str]:
-        """The choice for the newest stream; others may differ where the path was found to be another one."""
+        """Summarise the link's congestion control, using the newest stream's choice."""
         wanted, why = self._path().congestion, ""
         if self._choices:
             choice = self._choices[max(self._choices)]
@@ -275,13 +266,13 @@ class NativeSupervisor:
         used = sorted({s.congestion for s in self.link.streams() if s.congestion})
         return {"wanted": wanted, "got": ", ".join(used), "why": why}
 
-    # What kind of path it is -------------------------------------------------------------------
+    # Path classification -----------------------------------------------------------------------
 
     def _path(self) -> PathClass:
         return self._congestion.classify(self.link.peer, self._host)
 
     def accept(self, fd: int, host: str, stream_id: int) -> None:
-        """A connection that the initiator made, before the link has it."""
+        """Set the congestion control of an accepted connection before it joins the link."""
         choice = self._congestion.accept(fd, host, self.link.peer, self._peer_congestion)
         self._choices[stream_id] = choice
         while len(self._choices) > MOST_CHOICES:
@@ -293,21 +284,20 @@ class NativeSupervisor:
             await trio.sleep(pause)
 
     def _leave_dctcp(self, streams: list[StreamStatistics]) -> None:
-        """A route may change in the life of a connection, and lead over a wide-area hop now."""
+        """Switch streams away from DCTCP if their route has changed to a wide-area path."""
         for stream in streams:
             choice = self._choices.get(stream.id)
             far = WIDE * NEAR_US <= stream.min_rtt_us < UNKNOWN_RTT
             if choice is None or stream.congestion != DCTCP or choice.why or not far:
                 continue
-            why = f"no dctcp over a wide-area hop: the round trip is {stream.min_rtt_us / 1000:.3g} ms"
+            why = f"dctcp is not used on a wide-area path: the RTT is {stream.min_rtt_us / 1000:.3g} ms"
             self._choices[stream.id] = choice._replace(got=FALLBACK, why=why)
             self.link.use_congestion(stream.id, FALLBACK)
 
     # Connections -------------------------------------------------------------------------------
 
     async def _try_rdma(self, dial: Callable[[int], Awaitable[None]]) -> None:
-        """Once in the life of a link, beside the first TCP connections: those carry everything until
-        the greeting came back over RDMA, which is the self-test, and again if RDMA fails later."""
+        """Try once to add an RDMA stream; TCP is used until its hello returns, or if it fails."""
         stream_id = self._next_id
         self._next_id += 1
         self._rdma_stream = stream_id
@@ -317,18 +307,18 @@ class NativeSupervisor:
             self.lose_rdma(str(exc))
 
     def expect_rdma(self, stream_id: int) -> None:
-        """That stream, which the initiator dialled, is the one over RDMA."""
+        """Record which of the initiator's streams uses RDMA."""
         self._rdma_stream = stream_id
 
     def lose_rdma(self, why: str) -> None:
-        """TCP carries, for the rest of the link's life."""
+        """Fall back from RDMA to TCP for the rest of the link's life."""
         self._rdma_stream = None
         self.rdma_why = why
         self.link.transport = "tcp"
         if self.link.over:
             return
         logger.warning(
-            "RDMA with %s cannot be used, TCP is: %s",
+            "cannot use RDMA with %s, falling back to TCP: %s",
             self.link.peer,
             why,
             extra={"peer": self.link.peer},
@@ -348,14 +338,14 @@ class NativeSupervisor:
                 self._choices.pop(event.stream_id, None)
                 if event.kind == "lost":
                     STREAMS_LOST.inc()
-                if rdma:  # TCP takes over, and that at once
-                    self.lose_rdma(event.reason or "the other node ended it")
+                if rdma:  # fall back to TCP without a back-off
+                    self.lose_rdma(event.reason or "the peer closed the RDMA channel")
                 elif event.kind == "lost":
                     if since is not None and trio.current_time() - since >= STABLE:
                         self._backoff = FIRST_BACKOFF
                     self._fail(event.reason)
                     logger.info(
-                        "a data connection with %s was lost: %s",
+                        "lost a data connection to %s: %s",
                         self.link.peer,
                         event.reason,
                         extra={"peer": self.link.peer, "stream": event.stream_id},
@@ -372,7 +362,7 @@ class NativeSupervisor:
             STREAMS.add(count, transport)
 
     def _fail(self, why: str) -> None:
-        """Dial no more for a while. Those that fail together are one failure."""
+        """Record a connection failure and back off; simultaneous failures count once."""
         self._last_failure = why
         now = trio.current_time()
         if now >= self._dial_at:
@@ -396,11 +386,11 @@ class NativeSupervisor:
                 await self._wake.wait()
 
     def _wanted(self) -> int:
-        """The number of streams to have; an RDMA channel needs no others."""
+        """Return the target stream count; an RDMA link needs only one."""
         return 1 if self.link.transport == "rdma" else self._controller.target
 
     async def _dial(self) -> None:
-        """One connection, handed to the engine; a failure is noted and tried again after a pause."""
+        """Dial one connection and add it to the link; back off on failure."""
         failure = ""
         try:
             connection, choice = await self._connector.connect(DIAL_TIMEOUT)
@@ -420,7 +410,7 @@ class NativeSupervisor:
         self._wake.set()
 
     def _retire(self, count: int) -> None:
-        """Those that carried least since they were opened go first."""
+        """Retire the *count* streams that have carried the least data."""
         spared = self._retiring | {self._rdma_stream}
         here = [s for s in self.link.streams() if s.id in self._open.keys() - spared]
         here.sort(key=lambda stream: stream.sent_bytes + stream.received_bytes)
@@ -428,7 +418,7 @@ class NativeSupervisor:
             self._retiring.add(stream.id)
             self.link.retire(stream.id)
 
-    # Watching ----------------------------------------------------------------------------------
+    # Monitoring --------------------------------------------------------------------------------
 
     async def _watch_life(self) -> None:
         alone_since = idle_since = trio.current_time()
@@ -442,14 +432,14 @@ class NativeSupervisor:
             if now - alone_since >= self._settings.link_timeout:
                 self.end(
                     LinkLostError(
-                        f"the link with node {self.link.peer} is lost",
+                        f"lost the link to node {self.link.peer}",
                         why=f"no connection for {self._settings.link_timeout:g} s"
-                        + (f"; the last one: {self._last_failure}" if self._last_failure else ""),
+                        + (f"; last error: {self._last_failure}" if self._last_failure else ""),
                         key="dwcp.amst.link_timeout",
                     )
                 )
             elif self._initiator and now - idle_since >= IDLE_AFTER:
-                self.end(LinkLostError("the link was closed", why="nothing moved on it"))
+                self.end(LinkLostError("the link was closed", why="idle timeout"))
 
     async def _control(self) -> None:
         before = self.link.counters()
@@ -485,8 +475,7 @@ class NativeSupervisor:
         unsent, self._unsent = self._unsent, sum(s.unsent_bytes for s in streams)
         sent = after.wire_sent_bytes - before.wire_sent_bytes + unsent - self._unsent
         received = after.wire_received_bytes - before.wire_received_bytes
-        # What holds the sending end is known there alone. Seen from a receiving one its streams
-        # starve, with nothing to send, which says nothing about the path.
+        # Only the sender knows its bottleneck; a receiver's streams always look starved.
         known = 1.0 if sent >= received else 0.0
         return Sample(
             seconds=seconds,
@@ -504,7 +493,7 @@ class NativeSupervisor:
         """Add the traffic since the last call to the node's metrics."""
         now, before = self.link.counters(), self._counted
         if now.sent_bytes < before.sent_bytes:
-            return  # the link is gone, and its counters with it
+            return  # the link is closed and its counters read zero
         self._counted = now
         BYTES.inc("sent", by=now.sent_bytes - before.sent_bytes)
         BYTES.inc("received", by=now.received_bytes - before.received_bytes)
@@ -516,6 +505,5 @@ class NativeSupervisor:
 
 
 def median(values: list[int]) -> int:
-    """The upper one of an even number; 0 of none. The standard library's module for this is a
-    fiftieth of what a boot imports."""
+    """Return the upper median, or 0 if empty; importing ``statistics`` would slow the boot."""
     return sorted(values)[len(values) // 2] if values else 0

@@ -25,14 +25,14 @@ if TYPE_CHECKING:
     from novacron.dwcp.amst.links.v1.link import V1Link
 
 Key: TypeAlias = tuple[int, int]
-"""Number and generation."""
+"""The object number and generation."""
 
 SMALL_CREDIT: Final = 64
-"""What a frame without content takes of the window."""
+"""Window credit consumed by a frame without payload."""
 
 
 class V1Transmission:
-    """A :class:`~novacron.dwcp.link.Transmission`."""
+    """The base class of protocol v1 transmissions (:class:`~novacron.dwcp.link.Transmission`)."""
 
     def __init__(self, link: V1Link, key: Key, chunks: int, priority: int, limit_bps: int) -> None:
         self.key = key
@@ -51,12 +51,12 @@ class V1Transmission:
         self._zero_bytes = 0
         self._done_chunks = 0
 
-    # The seam ------------------------------------------------------------------------------
+    # Transmission interface ----------------------------------------------------------------
 
     async def wait(self) -> None:
         await self._finished.wait()
         if self.error is not None:
-            # A new one each time: several tasks may wait, and each adds its traceback.
+            # Raise a copy: several tasks may wait, and each adds its traceback.
             raise type(self.error)(
                 self.error.what, why=self.error.why, remedy=self.error.remedy, key=self.error.key
             )
@@ -80,7 +80,7 @@ class V1Transmission:
 
     def limit(self, bytes_per_second: int) -> None:
         if bytes_per_second != self.bucket.rate:
-            # A new one: the debt for a chunk at a low limit must not outlast that limit.
+            # Use a new bucket, so that debt from a lower limit does not carry over.
             self.bucket = Bucket(bytes_per_second, trio.current_time())
         self._link.outbound.kick()
 
@@ -108,36 +108,36 @@ class V1Transmission:
         return self._finished.is_set()
 
     def finish(self, error: DwcpError | None = None) -> None:
-        """End with *error*, or with success. Later calls change nothing."""
+        """Complete the transmission, with *error* if it failed; later calls are ignored."""
         if not self._finished.is_set():
             self.error = error
             self._finished.set()
 
     def abort(self) -> None:
-        """Nothing more is begun for it."""
+        """Abort the transmission: start no further I/O for it."""
         if not self.aborted:
             self.aborted = True
             self._link.drop(self)
-            self.finish(LinkLostError("it was not finished", why="it was given up here"))
+            self.finish(LinkLostError("the transmission did not complete", why="aborted locally"))
 
     def ready(self) -> bool:
-        """Whether it has something to send now."""
+        """Return whether this transmission has data to send now."""
         return False
 
     def refused(self, number: int, os_errno: int) -> None:
-        """The other node refused the object."""
+        """Fail the transmission with the error by which the peer refused it."""
         why = os.strerror(os_errno) if os_errno else REFUSALS.get(ErrorNumber(number).name, "")
         self.finish(
             ObjectRefusedError(
-                "the other node could not take the object",
-                why=why or "its system refused",
-                remedy="see its log",
+                "the peer refused the object",
+                why=why or "system error on the peer",
+                remedy="check the peer's log",
             )
         )
 
     @contextmanager
     def used(self) -> Iterator[None]:
-        """While something touches its descriptor or memory."""
+        """Block :meth:`aclose` while the descriptor or buffer is in use."""
         self._users += 1
         try:
             yield

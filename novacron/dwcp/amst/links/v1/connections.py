@@ -21,13 +21,11 @@ from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
 from novacron.security import PeerIdentity
 
 CONNECT_TIMEOUT: Final = 15.0
-"""Seconds for the connection of a link, after which the link is none."""
 PREAMBLE: Final = b"novacron-dwcp-v1"
-"""Then the link's id. It is said inside TLS and needs no proof of its own: the link has to be one with
-the node that the certificate was issued for."""
+"""Sent inside TLS before the link id; the peer's certificate authenticates it."""
 
 WELCOME: Final = b"+"
-"""The acceptor's answer, so that the initiator names the link to nobody who does not have it yet."""
+"""The acceptor's confirmation; the initiator waits for it before it refers to the link."""
 
 
 class Certificates(Protocol):
@@ -37,7 +35,7 @@ class Certificates(Protocol):
 
 
 class V1Connections:
-    """Makes the supervisors of version 1 links, and brings accepted connections to them."""
+    """Creates the supervisors of v1 links and routes accepted connections to them."""
 
     def __init__(
         self, certificates: Certificates, nursery: trio.Nursery, limit_bps: int = 0
@@ -55,12 +53,11 @@ class V1Connections:
         port: int,
         initiator: bool,
     ) -> V1Supervisor:
-        """The supervisor of a new link. The initiator's is connected; the other one's is when the
-        initiator has dialled, see :meth:`V1Supervisor.ready`.
+        """Create the supervisor of a new v1 link, dialling the peer if this is the initiator.
 
         Raises:
-          NetworkError: the initiator found nobody there.
-          LinkLostError: nobody who knows the link, or not in time.
+          NetworkError: the initiator cannot connect.
+          LinkLostError: the peer does not know the link, or the connection timed out.
         """
         supervisor = V1Supervisor(peer, agreement, initiator, self._nursery, self.node_limit)
         if initiator:
@@ -72,7 +69,7 @@ class V1Connections:
         return supervisor
 
     async def accept(self, connection: trio.socket.SocketType, address: Any) -> None:
-        """A connection that begins like TLS; closed unless it is that of a link that waits for it."""
+        """Attach an incoming TLS connection to the link that awaits it, or close it."""
         incoming = TlsIncoming(connection, address, self._certificates.server_context)
         stream: TlsStream | None = None
         why = "greeting_timeout"
@@ -112,7 +109,7 @@ class V1Connections:
             return "bad_proof"
         self._awaited.pop(supervisor.agreement.link_id, None)
         await stream.send_all(WELCOME)
-        if supervisor.over:  # It ended during the check, and would never close the link.
+        if supervisor.over:  # ended during the check, so it would never close the stream
             return "unknown_link"
         supervisor.open(stream, said[size:])
         return ""
@@ -132,7 +129,7 @@ class V1Connections:
                     await stream.aclose()
         if stream is None or welcome != WELCOME:
             late = f"no connection within {CONNECT_TIMEOUT:g} s"
-            why = late if scope.cancelled_caught else "the other node does not know it"
+            why = late if scope.cancelled_caught else "the peer does not know the link id"
             raise LinkLostError("the link was lost", why=why)
         return stream
 
@@ -143,14 +140,13 @@ class V1Connections:
         if found.node_id != peer:
             await stream.aclose()
             raise LinkLostError(
-                "the connection is not the peer's",
-                why=f"its certificate is that of {found.node_id}",
+                "the data connection reached the wrong node",
+                why=f"the certificate belongs to node {found.node_id}",
             )
 
 
 class V1Supervisor:
-    """A :class:`~novacron.dwcp.amst.links.supervisor.Supervisor` of a link with one TLS connection. That
-    one lost, the link is over: version 1 replaces nothing."""
+    """Supervises a v1 link, which ends when its single TLS connection is lost."""
 
     def __init__(
         self,
@@ -177,7 +173,7 @@ class V1Supervisor:
         return self._over.is_set()
 
     def open(self, stream: TlsStream, received: bytes = b"") -> None:
-        """Give it its connection, which is closed with the link."""
+        """Create the link over *stream*, which it then owns."""
         agreement = self.agreement
         self.link = V1Link(
             stream,
@@ -209,7 +205,7 @@ class V1Supervisor:
         with trio.move_on_after(CONNECT_TIMEOUT):
             await self._settled.wait()
         if self.link is None:
-            self.end(LinkLostError("the link was lost", why="the other node never connected"))
+            self.end(LinkLostError("the link was lost", why="the peer never connected"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             await self._over.wait()
@@ -230,7 +226,7 @@ class V1Supervisor:
             if link.busy:
                 idle_since = now
             elif self._initiator and now - idle_since >= IDLE_AFTER:
-                self.end(LinkLostError("the link was closed", why="nothing moved on it"))
+                self.end(LinkLostError("the link was closed", why="idle timeout"))
 
     async def aclose(self) -> None:
         if self.link is not None:

@@ -18,8 +18,7 @@ from novacron.dwcp.errors import LinkLostError
 Receiving: TypeAlias = ReceivingObject | ReceivingPipe
 
 _MAX_WAITING: Final = 65536
-"""Frames that wait to be stored, and acknowledgements that wait to be sent; then nothing more is
-read. Chunks are bounded by their bytes long before."""
+"""Reading pauses when this many frames await storing or ACKs await sending."""
 
 
 class Inbound:
@@ -35,7 +34,7 @@ class Inbound:
     ) -> None:
         self.moving: dict[Key, Receiving] = {}
         self.in_frame = False
-        """A frame has begun, and its rest is awaited."""
+        """A frame is partly received."""
         self.heard_at = trio.current_time()
         self.received_bytes = 0
         self.duplicate_bytes = 0
@@ -49,7 +48,7 @@ class Inbound:
         self._arrived: deque[tuple[ReceivingObject, Frame, bytearray]] = deque()
         self._delivered = trio.lowlevel.ParkingLot()
         self._held_bytes = 0
-        """Of chunks that are not written yet."""
+        """Bytes received but not yet written."""
 
     def drop(self, moving: V1Transmission) -> None:
         if self.moving.get(moving.key) is moving:
@@ -58,17 +57,17 @@ class Inbound:
     # Frames --------------------------------------------------------------------------------
 
     async def receive(self) -> None:
-        """Take frame after frame, for ever.
+        """Read and dispatch frames until an error occurs.
 
         Raises:
-          LinkLostError: the stream or the link came to its end.
-          FrameError, ChecksumError: the peer broke the protocol.
+          LinkLostError: the stream or the link ended.
+          FrameError, ChecksumError: the peer violated the protocol.
         """
         while True:
             header = await self._take(wire.HEADER_BYTES)
             frame = wire.read_header(header, SEED, self._max_chunk_bytes)
             if (frame.stream, frame.epoch, frame.sequence) != (0, 0, self._sequence):
-                raise FrameError("the peer broke the protocol", why="a frame out of its order")
+                raise FrameError("protocol violation by the peer", why="frame out of order")
             self._sequence += 1
             await self._wait_room(frame)
             payload = await self._take(frame.wire_size)
@@ -76,7 +75,7 @@ class Inbound:
             self._dispatch(frame, payload)
 
     async def _wait_room(self, frame: Frame) -> None:
-        """A peer that keeps to the window never gets here to wait."""
+        """Wait for buffer space for *frame*; never blocks if the peer respects the window."""
         size = frame.raw_size if frame.type == FrameType.DATA else 0
         while (
             (size and self._held_bytes and self._held_bytes + size > self._window_bytes)
@@ -95,7 +94,7 @@ class Inbound:
         while filled < size:
             data = await self._stream.receive_some()
             if not data:
-                raise LinkLostError("the link was lost", why="the other node closed the connection")
+                raise LinkLostError("the link was lost", why="the peer closed the connection")
             self.heard_at = trio.current_time()
             self.in_frame = True
             count = min(len(data), size - filled)
@@ -117,14 +116,16 @@ class Inbound:
                 for ack in wire.read_acks(payload):
                     self._outbound.take_ack(ack)
             case FrameType.BYE:
-                raise LinkLostError("the link ended", why="the other node closed it")
+                raise LinkLostError("the link ended", why="the peer closed the link")
             case _:
-                raise FrameError("the peer broke the protocol", why="a greeting on an open link")
+                raise FrameError(
+                    "protocol violation by the peer", why="unexpected hello on an open link"
+                )
 
     # Content -------------------------------------------------------------------------------
 
     def _expecting(self, frame: Frame) -> Receiving | None:
-        """What the frame is for; None: nothing takes it, and the peer was told."""
+        """Return the transmission that *frame* belongs to, or refuse the frame and return None."""
         moving = self.moving.get((frame.object, frame.generation))
         if moving is None:
             self._refuse(frame, ErrorNumber.NOT_FOUND)
@@ -172,8 +173,8 @@ class Inbound:
         self._answer(AckKind.SEGMENT, frame, len(content))
 
     def _misfit(self, moving: V1Transmission, frame: Frame) -> None:
-        why = "a piece of another place or size than the object has"
-        moving.finish(FrameError("the other node sent what does not fit", why=why))
+        why = "the offset or size does not match the object"
+        moving.finish(FrameError("the peer sent an invalid frame", why=why))
         self._refuse(frame, ErrorNumber.PROTOCOL)
 
     def _refuse(self, frame: Frame, number: ErrorNumber, os_errno: int = 0) -> None:
@@ -185,7 +186,7 @@ class Inbound:
     # Storing -------------------------------------------------------------------------------
 
     async def store(self) -> None:
-        """Write what arrived, for ever; several tasks do."""
+        """Write received chunks until cancelled; several tasks run this concurrently."""
         while True:
             if not self._arrived:
                 await self._delivered.park()

@@ -1,15 +1,13 @@
 """Protocol v1: a link over one TLS stream, in Python alone.
 
-A node without the C extension or libcrypto speaks it, and so do the peers of such a node. The
-frames are those of v3 (``wire.py``) with stream 0, epoch 0, the seed 0, and sequences from 1 in both
-directions; TLS seals them, and each content has its checksum, which holds before anything is
-written. There is one stream: when it is lost, so is the link, and transfers go on over another one
-from what the receiver has.
+Used by nodes without the C extension or libcrypto, and by their peers. Frames are those of v3
+(``wire.py``) with stream, epoch and seed 0, and sequences from 1 in both directions. TLS encrypts
+them, and each payload's checksum is verified before it is written. Losing the stream ends the link;
+transfers then resume on a new one.
 
-The loop never waits for a disk: reading, checking and writing of chunks is done in worker threads,
-one chunk ahead of the stream when sending. Every wait for the peer ends: when it takes nothing,
-stops in the middle of a frame, or acknowledges nothing of what is under way. Silence while nothing
-is under way is none of these; whether the peer is alive then is for the control session to say.
+Chunks are read (one ahead), verified and written in worker threads. The link times out if the peer
+stops reading, stalls mid-frame or stops acknowledging. Liveness of an idle link is left to the
+control session.
 """
 
 from __future__ import annotations
@@ -33,31 +31,27 @@ from novacron.errors import DwcpError, LocalProtocolError, NovaCronError
 T = TypeVar("T")
 
 PATIENCE: Final = 30.0
-"""Seconds that the peer may take nothing of what is sent, or stay in the middle of a frame."""
+"""How long the peer may stop reading or stall mid-frame."""
 _ACK_PATIENCE: Final = 4
-"""Times that, until an acknowledgement comes at all: the peer's disk may have to be waited for."""
+"""Multiplier for the acknowledgement timeout, since the peer may be waiting for its disk."""
 _STORING: Final = 4
-"""Chunks that are checked and written at a time."""
 _FAREWELL: Final = 1.0
-"""Seconds for the last words."""
 
 
 class LinkMisuseError(DwcpError, LocalProtocolError):
-    """What was asked for does not fit the link."""
+    """A call's arguments are invalid for the link."""
 
     code: ClassVar[str] = "dwcp.link_misuse"
 
 
 class V1Link:
-    """A :class:`~novacron.dwcp.link.Link` over *stream*, which is closed with it.
+    """A :class:`~novacron.dwcp.link.Link` over a single *stream*, which it owns.
 
     Args:
-      peer: Id of the node at the other end.
-      send_window: Bytes in flight that the other side takes: its *receive_window*.
-      receive_window: Bytes of payload held here at most.
-      nursery: Where the link's tasks run, until it has ended.
-      received: Bytes of the link that were read from the stream already.
-      patience: Seconds without progress after which the link is lost.
+      send_window: The peer's *receive_window*: the maximum bytes in flight.
+      receive_window: The maximum payload bytes buffered here.
+      received: Bytes already read from the stream.
+      stall_seconds: Time without progress after which the link is lost.
     """
 
     protocol: int = 1
@@ -100,7 +94,7 @@ class V1Link:
         """Whether an object or byte stream is open."""
         return bool(self.outbound.moving or self.inbound.moving)
 
-    # The seam ------------------------------------------------------------------------------
+    # Link interface ------------------------------------------------------------------------
 
     def send_object(
         self,
@@ -137,7 +131,7 @@ class V1Link:
     ) -> SendingPipe:
         self._check((number, 0), self.outbound.moving, None)
         if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
-            raise LinkMisuseError("cannot send a byte stream", why="it has no room")
+            raise LinkMisuseError("cannot send a byte stream", why="invalid chunk or window size")
         moving = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
         self.outbound.add(moving)
         self._nursery.start_soon(moving.run)
@@ -146,7 +140,9 @@ class V1Link:
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
         self._check((number, 0), self.inbound.moving, None)
         if window_bytes <= 0:
-            raise LinkMisuseError("cannot receive a byte stream", why="it has no room")
+            raise LinkMisuseError(
+                "cannot receive a byte stream", why="the window size must be positive"
+            )
         moving = ReceivingPipe(self, number, fd, window_bytes)
         self.inbound.moving[moving.key] = moving
         self._nursery.start_soon(moving.run)
@@ -184,7 +180,7 @@ class V1Link:
         return LinkStatistics(counters, [stream] * streams)
 
     def end(self, reason: DwcpError) -> None:
-        """Give the link up; :meth:`wait_ended` tells *reason*. Still to be closed."""
+        """Abort the link with *reason*; the caller must still close it."""
         if self._reason is None:
             self._reason = reason
             self._over.set()
@@ -198,7 +194,7 @@ class V1Link:
         return self._reason
 
     async def aclose(self) -> None:
-        self.end(LinkLostError("the link was closed here"))
+        self.end(LinkLostError("the link was closed locally"))
         with trio.CancelScope(shield=True):
             await self._gone.wait()
             for moving in self._all():
@@ -206,7 +202,7 @@ class V1Link:
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
-        """Run a read or write of an object, which may wait for a disk."""
+        """Run blocking object I/O in a worker thread."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
     def drop(self, moving: V1Transmission) -> None:
@@ -233,7 +229,7 @@ class V1Link:
                     for _ in range(_STORING):
                         nursery.start_soon(self._guard, self.inbound.store)
         finally:
-            self.end(LinkLostError("the link ended", why="this node gave it up"))
+            self.end(LinkLostError("the link ended", why="aborted locally"))
             with trio.CancelScope(shield=True):
                 await self._farewell()
             self._gone.set()
@@ -244,13 +240,13 @@ class V1Link:
         except DwcpError as exc:
             self._bad_frames += not isinstance(exc, LinkLostError)
             self.end(exc)
-        except NovaCronError as exc:  # of the stream below
+        except NovaCronError as exc:  # from the underlying stream
             why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             self.end(LinkLostError(f"the link to {self.peer} was lost", why=why))
 
     async def _farewell(self) -> None:
         with trio.move_on_after(_FAREWELL):
-            # Half a frame cannot be followed by anything.
+            # BYE cannot follow a partly sent frame.
             if self.outbound.sending_since is None:
                 with contextlib.suppress(NovaCronError):
                     await self.outbound.send(Frame(FrameType.BYE), b"")
@@ -260,11 +256,15 @@ class V1Link:
         if self._reason is not None:
             raise self._lost()
         if not key[0] or key in taken:
-            raise LinkMisuseError("cannot begin", why=f"the number {key[0]} is taken")
+            raise LinkMisuseError(
+                "cannot start the transmission", why=f"object number {key[0]} is reserved or in use"
+            )
         if chunk_bytes is not None and not (
             BLOCK_BYTES <= chunk_bytes <= self.max_chunk_bytes and chunk_bytes % BLOCK_BYTES == 0
         ):
-            raise LinkMisuseError("cannot begin", why=f"chunks of {chunk_bytes} bytes")
+            raise LinkMisuseError(
+                "cannot start the transmission", why=f"invalid chunk size of {chunk_bytes} bytes"
+            )
         return key
 
     def _lost(self) -> LinkLostError:
@@ -275,16 +275,16 @@ class V1Link:
             await trio.sleep(self._patience / 4)
             now, since = trio.current_time(), self.outbound.sending_since
             if since is not None and now - since > self._patience:
-                raise self._stalled("took nothing")
+                raise self._stalled("read no data")
             if self.inbound.in_frame and now - self.inbound.heard_at > self._patience:
-                raise self._stalled("stopped in the middle of a frame")
+                raise self._stalled("stalled mid-frame")
             if (
                 self.outbound.waiting
                 and now - self.outbound.progress_at > self._patience * _ACK_PATIENCE
             ):
-                raise self._stalled("acknowledged nothing")
+                raise self._stalled("sent no acknowledgement")
 
     def _stalled(self, what: str) -> LinkLostError:
         return LinkLostError(
-            f"the link to {self.peer} was lost", why=f"the other node {what} for too long"
+            f"the link to {self.peer} was lost", why=f"the peer {what} for too long"
         )
