@@ -23,7 +23,7 @@ def register(subparsers: Subparsers) -> None:
         "context",
         "Manage named connections to clusters",
         f"A context stores a node's address, a token file and a CA under a name. --context overrides\n{VARIABLE}, which overrides `use`. The context local is the node on this host. Contexts\nare stored in ~/.config/novacron/contexts.json. The default action is `list`.",
-        [(_ADD, "add a context"), ("novacron vm list --context prod", "ask it")],
+        [(_ADD, "add a context"), ("novacron vm list --context prod", "use it for one command")],
     )
     listing = add_node_action(
         actions,
